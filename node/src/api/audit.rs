@@ -1,4 +1,4 @@
-//! `AuditService`: who did what, and whether the record of it is intact.
+//! `AuditService`: lists who requested which change, and verifies the hash chain that protects this record against alteration.
 
 use stratavore_model::{Command, Rejected};
 use stratavore_proto::v1::{
@@ -10,7 +10,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use crate::api::caller::{Authorized, Read};
 use crate::api::error::ApiError;
 use crate::api::history::{EventPage, page_size};
-use crate::api::{Answers, Api, STREAM_QUEUE};
+use crate::api::{Api, ResponseStream, STREAM_QUEUE};
 use crate::convert::id;
 use crate::history::query::{Found, Query};
 use crate::history::verify::Verification;
@@ -56,8 +56,8 @@ impl Api {
         &self,
         who: Authorized<Read>,
         request: VerifyAuditRequest,
-    ) -> Result<Answers<VerifyAuditResponse>, ApiError> {
-        self.confirmed().await?;
+    ) -> Result<ResponseStream<VerifyAuditResponse>, ApiError> {
+        self.confirm_read().await?;
         self.raft.read(|state| who.require(state, None))?;
         let (out, stream) = mpsc::channel(STREAM_QUEUE);
         let verification = Verification {
@@ -66,7 +66,7 @@ impl Api {
             since_ms: request.since_unix_ms,
             out: out.clone(),
         };
-        self.fill(TaskKind::Subscription, out, verification.run());
+        self.spawn_stream_task(TaskKind::Subscription, out, verification.run());
         Ok(ReceiverStream::new(stream))
     }
 }

@@ -1,5 +1,5 @@
-//! `cluster snapshot FILE`: the node that is asked makes a backup and sends it to the caller. It holds the cluster's signing key, so no
-//! copy stays here.
+//! Implements `stratavore cluster snapshot FILE`. The node that receives the call writes a backup and streams it to the caller. A backup
+//! contains the private key of the cluster's CA, so the node keeps no copy.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -17,32 +17,32 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::api::caller::{Administer, Authorized};
 use crate::api::error::ApiError;
-use crate::api::{Answers, Api, STREAM_QUEUE};
+use crate::api::{Api, ResponseStream, STREAM_QUEUE};
 use crate::convert::id;
 use crate::server::tasks::TaskKind;
 
-/// Bytes per message: far below any client's limit, large enough to need few messages.
+/// The size of each streamed message: far below any client's limit, and large enough that few messages are needed.
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// Within this time after its commit, every node has told its agents of a new key, and they have stored it. A backup is not done before
-/// then: the whole cluster may be lost in the next moment.
-const TOLD_WITHIN: Duration = Duration::from_secs(1);
+/// The time in which a newly committed key reaches all agents and is stored by them. The backup is not reported as complete before that,
+/// since the whole cluster could be lost right afterwards.
+const KEY_PROPAGATION_TIME: Duration = Duration::from_secs(1);
 
 type Item = Result<SaveSnapshotResponse, ApiError>;
 
 impl Api {
-    /// Starts a backup; the stream ends with a message that says what was in it.
-    pub(super) fn backup(&self, who: &Authorized<Administer>) -> Answers<SaveSnapshotResponse> {
+    /// Starts a backup. The last message of the stream has its size and Raft index.
+    pub(super) fn backup(&self, who: &Authorized<Administer>) -> ResponseStream<SaveSnapshotResponse> {
         let (out, stream) = mpsc::channel(STREAM_QUEUE);
         let (raft, stop, actor) = (self.raft.clone(), self.tasks.token().clone(), who.actor().clone());
-        // Two concurrent backups must not collide; the name is free again as soon as the file is open.
+        // The name is random so that concurrent backups do not collide. The file is unlinked as soon as it is open for reading.
         let path = self.data_dir.join(format!("backup-{}", uuid::Uuid::new_v4().simple()));
         self.tasks.spawn_infallible(TaskKind::Subscription, async move {
             tokio::select! {
                 () = stop.cancelled() => {}
                 () = out.closed() => {}
                 sent = send(&raft, actor, path, &out) => if let Err(error) = sent {
-                    // The caller may have gone.
+                    // The client may have disconnected.
                     out.send(Err(error)).await.ok();
                 }
             }
@@ -51,9 +51,10 @@ impl Api {
     }
 }
 
-/// A key for the node that a restore will create, registered so that the agents know it by then (P18). None while the cluster version
-/// does not support that (P22): its backups can be restored too, but each host has to be told.
-async fn reserve(raft: &Handle, actor: Actor) -> Result<Option<ReservedNode>, ApiError> {
+/// Generates and registers a key for the node that a restore of this backup will create, so that agents already trust that node (rule P18
+/// in docs/protocol.md). Returns `None` while the cluster version is too old for this (rule P22). Such a backup can still be restored,
+/// but each host must then be pointed to the new node by hand.
+async fn reserve_node(raft: &Handle, actor: Actor) -> Result<Option<ReservedNode>, ApiError> {
     let key = KeyPair::generate().map_err(|error| ApiError::Backup(error.to_string()))?;
     let command = Command::ReserveNode(ReserveNode { spki: key.public().hash().0 });
     let entry = Entry { actor, request_id: None, at: id::now(), term: None, command };
@@ -67,13 +68,14 @@ async fn reserve(raft: &Handle, actor: Actor) -> Result<Option<ReservedNode>, Ap
 
 async fn send(raft: &Handle, actor: Actor, path: PathBuf, out: &mpsc::Sender<Item>) -> Result<(), ApiError> {
     let failed = |error: std::io::Error| ApiError::Backup(error.to_string());
-    let reserved = reserve(raft, actor).await?;
-    let told = tokio::time::sleep(if reserved.is_some() { TOLD_WITHIN } else { Duration::ZERO });
-    let unlinked = Unlinked(path);
-    let header = raft.snapshot_to_file(&unlinked.0, reserved).await;
+    let reserved = reserve_node(raft, actor).await?;
+    let key_propagated =
+        tokio::time::sleep(if reserved.is_some() { KEY_PROPAGATION_TIME } else { Duration::ZERO });
+    let temporary = TemporaryFile(path);
+    let header = raft.snapshot_to_file(&temporary.0, reserved).await;
     let header = header.map_err(|error| ApiError::Backup(error.to_string()))?;
-    let mut file = File::open(&unlinked.0).await.map_err(failed)?;
-    drop(unlinked);
+    let mut file = File::open(&temporary.0).await.map_err(failed)?;
+    drop(temporary);
     let mut bytes = 0;
     loop {
         let mut chunk = BytesMut::with_capacity(CHUNK_BYTES);
@@ -93,16 +95,16 @@ async fn send(raft: &Handle, actor: Actor, path: PathBuf, out: &mpsc::Sender<Ite
         cluster_id: header.cluster_id.to_string(),
         ..Default::default()
     };
-    told.await;
-    // The reader may have gone.
+    key_propagated.await;
+    // The client may have disconnected.
     out.send(Ok(end)).await.ok();
     Ok(())
 }
 
 /// A file that is unlinked on drop, even if the backup was not finished.
-struct Unlinked(PathBuf);
+struct TemporaryFile(PathBuf);
 
-impl Drop for Unlinked {
+impl Drop for TemporaryFile {
     fn drop(&mut self) {
         // It may not have been created.
         std::fs::remove_file(&self.0).ok();

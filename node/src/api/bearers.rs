@@ -1,4 +1,6 @@
-//! API tokens and devices: resolves a secret to its holder, and the calls that create, list and revoke them.
+//! Creates, lists, revokes and authenticates bearer secrets, with which HTTP callers log in without a certificate. There are three kinds:
+//! an API token for a program, a single-use link that admits a browser, and the cookie of such a browser, which is called a device. The
+//! state stores a hash of each secret in the same table as the keys of certificates.
 
 use sha2::{Digest, Sha256};
 use stratavore_model::bearer::{self, Bearer, BearerKind};
@@ -9,7 +11,7 @@ use stratavore_proto::v1;
 use uuid::Uuid;
 
 use crate::api::Api;
-use crate::api::caller::{Administer, Authorized, Know};
+use crate::api::caller::{Administer, AnyUser, Authorized};
 use crate::api::error::ApiError;
 use crate::convert::{id, user};
 use crate::identity::admission::Peer;
@@ -44,16 +46,16 @@ fn token_info(state: &State, key: &KeyRecord, bearer: &Bearer, now: Millis) -> v
     }
 }
 
-fn token_at(state: &State, key: &SpkiHash) -> Option<v1::TokenInfo> {
+fn token_info_by_key(state: &State, key: &SpkiHash) -> Option<v1::TokenInfo> {
     let key = state.key(key)?;
     Some(token_info(state, key, key.bearer.as_ref()?, state.now()))
 }
 
-/// The API tokens, until a day after their end.
+/// Lists the API tokens, including those that expired less than a day ago.
 pub(super) fn tokens(state: &State, now: Millis) -> impl Iterator<Item = v1::TokenInfo> {
-    let listed =
+    let recent =
         bearer::all(state, BearerKind::Token).filter(move |(_, token)| now < token.expires_at.plus(DAY_MS));
-    listed.map(move |(key, token)| token_info(state, key, token, now))
+    recent.map(move |(key, token)| token_info(state, key, token, now))
 }
 
 fn device(key: &KeyRecord) -> Option<v1::Device> {
@@ -68,26 +70,26 @@ fn device(key: &KeyRecord) -> Option<v1::Device> {
     })
 }
 
-/// The devices and links that a caller may see and remove; for an admin, everybody's.
-fn devices_for<'a>(state: &'a State, who: &'a Authorized<Know>) -> impl Iterator<Item = &'a KeyRecord> {
+/// Returns the devices and unused links that the caller may see and remove: their own, or everybody's for an admin.
+fn devices_for<'a>(state: &'a State, who: &'a Authorized<AnyUser>) -> impl Iterator<Item = &'a KeyRecord> {
     let is_admin = who.roles(state).has(UserRole::Admin, None);
-    // To remove a link that was used would look like success, and leave its device admitted.
+    // Leave out used links. Removing one would appear to succeed, while the device that it admitted would keep its access.
     let links = bearer::all(state, BearerKind::Link).filter(|(key, _)| !key.removed);
     let all = bearer::all(state, BearerKind::Device).chain(links);
     all.map(|(key, _)| key).filter(move |key| is_admin || key.identity == *who.actor())
 }
 
 impl Api {
-    /// Who holds this secret, if it is a valid one of this kind.
+    /// Returns the holder of a secret, or `None` if it is not a valid secret of this kind.
     ///
     /// # Errors
-    /// This node does not know the secret, and cannot tell whether its state is up to date.
+    /// Fails if this node does not know the secret and cannot confirm that its state is up to date.
     pub(crate) async fn holder(&self, kind: BearerKind, secret: &str) -> Result<Option<Holder>, ApiError> {
-        self.serves()?;
+        self.check_not_quarantined()?;
         let spki = key_of(secret);
         if self.raft.read(|state| state.key(&spki).is_none()) {
-            // It may have been created through another node a moment ago.
-            self.fresh(None).await?;
+            // The secret may have been created through another node a moment ago.
+            self.prepare_read(None).await?;
         }
         Ok(self.raft.read(|state| {
             let key = state.key(&spki)?;
@@ -96,14 +98,15 @@ impl Api {
         }))
     }
 
-    /// Consumes the link that `holder` has presented. From then on `secret` is the device's.
+    /// Uses up the link that `holder` has presented, and registers `secret` as the cookie of the new device.
     pub(crate) async fn admit_device(&self, holder: &Holder, secret: &str) -> Result<(), ApiError> {
-        let who = self.authorize::<Know>(&holder.peer, "admit_device").await?;
+        let who = self.authorize::<AnyUser>(&holder.peer, "admit_device").await?;
         let command = Command::AdmitDevice(AdmitDevice { link: who.spki(), key: key_of(secret) });
         self.mutate(&who, &Uuid::new_v4().to_string(), Ok(command), |_, _| Some(())).await
     }
 
-    /// Otherwise a stolen token or phone could create a successor for itself before it is removed.
+    /// Refuses a caller that has no certificate. Otherwise a stolen token or phone could create a replacement for itself before it is
+    /// revoked.
     fn require_certificate(&self, key: SpkiHash) -> Result<(), Rejected> {
         if self.raft.read(|state| state.key(&key).is_some_and(|key| key.bearer.is_none())) {
             return Ok(());
@@ -131,14 +134,15 @@ impl Api {
         self.require_certificate(who.spki())?;
         let roles = Some(user::roles_of(roles)?.into());
         let command = CreateBearer { key, roles, ttl_ms: request.ttl_ms, name: String::new() };
-        let show = |state: &State, _: &_| {
-            let (token, cluster_id) = (Some(token_at(state, &key)?), state.cluster()?.id.to_string());
+        let respond = |state: &State, _: &_| {
+            let (token, cluster_id) =
+                (Some(token_info_by_key(state, &key)?), state.cluster()?.id.to_string());
             Some(v1::CreateTokenResponse { token, cluster_id, ..Default::default() })
         };
-        self.mutate(&who, &request.request_id, Ok(Command::CreateBearer(command)), show).await
+        self.mutate(&who, &request.request_id, Ok(Command::CreateBearer(command)), respond).await
     }
 
-    /// None if the request does not name an API token.
+    /// Revokes an API token. Returns `None` if the id is not that of an API token, so that the caller can treat it as a join token.
     pub(super) async fn revoke_api_token(
         &self,
         who: &Authorized<Administer>,
@@ -148,7 +152,7 @@ impl Api {
         if self.raft.read(|state| state.token(id).is_some()) {
             return Ok(None);
         }
-        self.fresh(None).await?;
+        self.prepare_read(None).await?;
         let find = |state: &State| {
             bearer::all(state, BearerKind::Token)
                 .map(|(key, _)| key.spki)
@@ -156,12 +160,14 @@ impl Api {
         };
         let Some(key) = self.raft.read(find) else { return Ok(None) };
         let command = Command::RevokeBearer(RevokeBearer { key });
-        self.mutate(who, &request.request_id, Ok(command), |state, _| token_at(state, &key)).await.map(Some)
+        self.mutate(who, &request.request_id, Ok(command), |state, _| token_info_by_key(state, &key))
+            .await
+            .map(Some)
     }
 
     pub(crate) async fn create_device_link(
         &self,
-        who: Authorized<Know>,
+        who: Authorized<AnyUser>,
         request: v1::CreateDeviceLinkRequest,
     ) -> Result<v1::CreateDeviceLinkResponse, ApiError> {
         let key = bearer::key_of(&id::digest("secret_sha256", &request.secret_sha256)?);
@@ -171,17 +177,17 @@ impl Api {
             return Err(Rejected::new(Code::WebOff, "this node knows no address for telephones", next).into());
         };
         let command = CreateBearer { key, roles: None, ttl_ms: 0, name: request.name };
-        let show =
+        let respond =
             |state: &State, _: &_| Some(v1::CreateDeviceLinkResponse { link: device(state.key(&key)?), url });
-        self.mutate(&who, &request.request_id, Ok(Command::CreateBearer(command)), show).await
+        self.mutate(&who, &request.request_id, Ok(Command::CreateBearer(command)), respond).await
     }
 
     pub(crate) async fn list_devices(
         &self,
-        who: Authorized<Know>,
+        who: Authorized<AnyUser>,
         _: v1::ListDevicesRequest,
     ) -> Result<v1::ListDevicesResponse, ApiError> {
-        self.fresh(None).await?;
+        self.prepare_read(None).await?;
         let mut devices: Vec<_> = self.raft.read(|state| {
             let now = self.time(state);
             devices_for(state, &who)
@@ -195,11 +201,11 @@ impl Api {
 
     pub(crate) async fn remove_device(
         &self,
-        who: Authorized<Know>,
+        who: Authorized<AnyUser>,
         request: v1::RemoveDeviceRequest,
     ) -> Result<v1::RemoveDeviceResponse, ApiError> {
         let id = id::parse("device", &request.device)?;
-        self.fresh(None).await?;
+        self.prepare_read(None).await?;
         let find =
             |state: &State| devices_for(state, &who).map(|key| key.spki).find(|key| bearer::id_of(key) == id);
         let command =

@@ -1,4 +1,6 @@
-//! `BudgetService`.
+//! `BudgetService`: budgets, the bill, model prices, and the rate limits of model providers. A budget limits the tokens or dollars that
+//! are spent in a period within a scope, such as `global`, `project:NAME`, `user:NAME` or `session:NAME`. A meter records what one start
+//! of a session has spent, and holds its grants: the parts of budgets that its host may spend without asking.
 
 use std::collections::BTreeMap;
 
@@ -19,20 +21,20 @@ impl Api {
         who: Authorized<Manage>,
         request: v1::SetBudgetRequest,
     ) -> Result<ListBudgetsResponse, ApiError> {
-        self.fresh(None).await?;
-        let period = word("period", &request.period, Period::parse)?.unwrap_or(Period::Daily);
-        let unit = word("unit", &request.unit, Unit::parse)?.unwrap_or(Unit::Tokens);
-        let action = word("action", &request.action, Action::parse)?;
+        self.prepare_read(None).await?;
+        let period = parse_choice("period", &request.period, Period::parse)?.unwrap_or(Period::Daily);
+        let unit = parse_choice("unit", &request.unit, Unit::parse)?.unwrap_or(Unit::Tokens);
+        let action = parse_choice("action", &request.action, Action::parse)?;
         let scopes = self.raft.read(|state| scopes(state, &request.scope))?;
         let (scope, now) = (&scopes[0], self.raft.read(|state| self.time(state)));
         let time_zone = Some(request.time_zone).filter(|zone| !zone.is_empty()).unwrap_or_else(|| {
             self.raft.read(|state| {
-                let mut same =
+                let mut same_kind =
                     spending::budgets(state, Some(scope)).filter(|it| (it.period, it.unit) == (period, unit));
                 let project = spending::project_of(state, scope).and_then(|name| state.project(&name));
                 let of_project = project.map(|project| &project.time_zone).filter(|zone| !zone.is_empty());
                 let of_others = || budgets(state, &scopes).first().map(|budget| &budget.time_zone);
-                let zone = same.next().map(|budget| &budget.time_zone).or(of_project).or_else(of_others);
+                let zone = same_kind.next().map(|budget| &budget.time_zone).or(of_project).or_else(of_others);
                 zone.map_or("UTC", String::as_str).to_owned()
             })
         });
@@ -48,7 +50,8 @@ impl Api {
             window,
         };
         let command = self.if_finalized(Command::SetBudget(set));
-        self.mutate(&who, &request.request_id, command, |state, _| Some(listed(state, Some(scope)))).await
+        self.mutate(&who, &request.request_id, command, |state, _| Some(list_response(state, Some(scope))))
+            .await
     }
 
     pub(crate) async fn reset_budget(
@@ -56,15 +59,16 @@ impl Api {
         who: Authorized<Manage>,
         request: v1::ResetBudgetRequest,
     ) -> Result<ListBudgetsResponse, ApiError> {
-        self.fresh(None).await?;
+        self.prepare_read(None).await?;
         let scope = self.raft.read(|state| scopes(state, &request.scope))?.swap_remove(0);
         let command = self.if_finalized(Command::ResetBudget(ResetBudget {
             scope: scope.clone(),
-            period: word("period", &request.period, Period::parse)?,
-            unit: word("unit", &request.unit, Unit::parse)?,
+            period: parse_choice("period", &request.period, Period::parse)?,
+            unit: parse_choice("unit", &request.unit, Unit::parse)?,
             remove: request.remove,
         }));
-        self.mutate(&who, &request.request_id, command, |state, _| Some(listed(state, Some(&scope)))).await
+        self.mutate(&who, &request.request_id, command, |state, _| Some(list_response(state, Some(&scope))))
+            .await
     }
 
     pub(crate) async fn list_budgets(
@@ -72,20 +76,21 @@ impl Api {
         who: Authorized<Read>,
         request: v1::ListBudgetsRequest,
     ) -> Result<ListBudgetsResponse, ApiError> {
-        self.fresh(None).await?;
+        self.prepare_read(None).await?;
         self.raft.read(|state| {
             let scopes = scopes(state, &request.scope)?;
-            require_sight(&who, state, &scopes[0])?;
+            require_visible(&who, state, &scopes[0])?;
             let mut found: Vec<_> = match (request.scope.is_empty(), request.explain) {
                 (true, _) => spending::budgets(state, None).collect(),
                 (false, true) => budgets(state, &scopes),
                 (false, false) => budgets(state, &scopes[..1]),
             };
-            found.retain(|budget| require_sight(&who, state, &budget.scope).is_ok());
+            found.retain(|budget| require_visible(&who, state, &budget.scope).is_ok());
             let by_key: BTreeMap<_, _> = found.iter().map(|budget| (budget.key(), *budget)).collect();
             let meters = spending::meters(state, None).take_while(|_| request.explain);
             let meters = meters.filter(|meter| who.may_in_project(state, &meter.project));
-            let sessions = meters.filter_map(|meter| user(state, meter, &by_key, &scopes[0])).collect();
+            let sessions =
+                meters.filter_map(|meter| budget_user(state, meter, &by_key, &scopes[0])).collect();
             Ok(ListBudgetsResponse {
                 budgets: found.into_iter().map(convert::spending::budget).collect(),
                 sessions,
@@ -98,7 +103,7 @@ impl Api {
         who: Authorized<Read>,
         request: v1::GetBillRequest,
     ) -> Result<v1::GetBillResponse, ApiError> {
-        self.fresh(None).await?;
+        self.prepare_read(None).await?;
         let extract = self
             .raft
             .read(|state| bill::extract(state, &request, |project| who.may_in_project(state, project)));
@@ -120,7 +125,7 @@ impl Api {
         _: Authorized<Read>,
         _: v1::GetPricesRequest,
     ) -> Result<PriceList, ApiError> {
-        self.fresh(None).await?;
+        self.prepare_read(None).await?;
         Ok(prices::parse(&self.raft.read(prices::text))?)
     }
 
@@ -129,7 +134,7 @@ impl Api {
         who: Authorized<Read>,
         _: v1::ListLimitsRequest,
     ) -> Result<v1::ListLimitsResponse, ApiError> {
-        self.fresh(None).await?;
+        self.prepare_read(None).await?;
         let accounts = self.raft.read(|state| {
             let (now, mut accounts) = (self.time(state), BTreeMap::<&str, v1::Account>::new());
             for limit in spending::limits(state, None) {
@@ -138,7 +143,7 @@ impl Api {
             for meter in spending::meters(state, None)
                 .filter(|meter| meter.is_live(state) && who.may_in_project(state, &meter.project))
             {
-                accounts.entry(&meter.account).or_default().sessions.push(name(state, meter));
+                accounts.entry(&meter.account).or_default().sessions.push(session_name(state, meter));
             }
             accounts.into_iter().map(|(name, account)| v1::Account { name: name.into(), ..account }).collect()
         });
@@ -146,8 +151,9 @@ impl Api {
     }
 }
 
-/// Everybody sees the budgets that bind all their sessions.
-fn require_sight(who: &Authorized<Read>, state: &State, scope: &str) -> Result<(), Rejected> {
+/// Checks that the caller may see the budgets of a scope. Everybody may see the global budgets and their own, since those limit all their
+/// sessions.
+fn require_visible(who: &Authorized<Read>, state: &State, scope: &str) -> Result<(), Rejected> {
     let is_own =
         matches!(who.actor(), Actor::User(name) if scope.strip_prefix("user:") == Some(name.as_str()));
     if scope == GLOBAL || is_own {
@@ -156,14 +162,14 @@ fn require_sight(who: &Authorized<Read>, state: &State, scope: &str) -> Result<(
     who.require(state, spending::project_of(state, scope).as_ref())
 }
 
-fn word<T>(field: &str, text: &str, parse: fn(&str) -> Option<T>) -> Result<Option<T>, Rejected> {
+fn parse_choice<T>(field: &str, text: &str, parse: fn(&str) -> Option<T>) -> Result<Option<T>, Rejected> {
     let unknown = || {
         Rejected::bad_argument(field, format!("a budget has no such {field}"), "stratavore help budget set")
     };
     (!text.is_empty()).then(|| parse(text).ok_or_else(unknown)).transpose()
 }
 
-/// The scope that a person means, followed by the wider ones.
+/// Parses a scope, and returns it followed by all scopes that contain it.
 fn scopes(state: &State, text: &str) -> Result<Vec<String>, Rejected> {
     match text.split_once(':') {
         None if text.is_empty() || text == GLOBAL => Ok(vec![GLOBAL.into()]),
@@ -192,35 +198,36 @@ fn budgets<'a>(state: &'a State, scopes: &[String]) -> Vec<&'a Budget> {
     scopes.iter().flat_map(|scope| spending::budgets(state, Some(scope))).collect()
 }
 
-fn listed(state: &State, scope: Option<&str>) -> ListBudgetsResponse {
+fn list_response(state: &State, scope: Option<&str>) -> ListBudgetsResponse {
     ListBudgetsResponse {
         budgets: spending::budgets(state, scope).map(convert::spending::budget).collect(),
         sessions: Vec::new(),
     }
 }
 
-fn name(state: &State, meter: &Meter) -> String {
+fn session_name(state: &State, meter: &Meter) -> String {
     state.session(meter.session).map_or_else(|| meter.session.to_string(), |session| session.name.to_string())
 }
 
-/// If it holds a part of one of the budgets, or is in the scope and waits.
-fn user(
+/// Describes the meter's session if it holds a grant from one of `budgets`, or if it belongs to `scope` and waits because it was refused
+/// a grant.
+fn budget_user(
     state: &State,
     meter: &Meter,
     budgets: &BTreeMap<String, &Budget>,
     scope: &str,
 ) -> Option<v1::BudgetUser> {
-    let most = |unit| {
-        let counts = |grant: &&spending::Grant| {
+    let largest_grant = |unit| {
+        let is_current = |grant: &&spending::Grant| {
             budgets.get(&grant.budget).is_some_and(|it| it.unit == unit && it.opened == grant.opened)
         };
-        meter.grants.iter().filter(counts).map(|grant| grant.left).max().unwrap_or(0)
+        meter.grants.iter().filter(is_current).map(|grant| grant.left).max().unwrap_or(0)
     };
-    let granted = v1::Cost { tokens: most(Unit::Tokens), micro_usd: most(Unit::MicroUsd) };
+    let granted = v1::Cost { tokens: largest_grant(Unit::Tokens), micro_usd: largest_grant(Unit::MicroUsd) };
     let waits =
         !meter.refusal.is_empty() && meter.is_live(state) && meter.scopes().iter().any(|own| own == scope);
     (waits || granted != v1::Cost::default()).then(|| v1::BudgetUser {
-        session: name(state, meter),
+        session: session_name(state, meter),
         host: state.host(meter.host).map(|host| host.name.to_string()).unwrap_or_default(),
         granted: Some(granted),
         refusal: meter.refusal.clone(),

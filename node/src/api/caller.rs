@@ -1,5 +1,5 @@
-//! Authorization of API calls. Every API function takes an [`Authorized`] caller, which only this file can create, so the required
-//! permission is in its signature and cannot be bypassed.
+//! Authorizes API calls. Every API function takes an [`Authorized`] caller, which only this file can create. The required permission is
+//! therefore part of the function's signature, and the check cannot be forgotten.
 
 use std::marker::PhantomData;
 
@@ -11,35 +11,36 @@ use crate::api::Api;
 use crate::api::error::ApiError;
 use crate::identity::admission::Peer as Caller;
 
-/// What a call needs.
+/// The permission that a call requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Permission {
-    /// Health and reflection.
+    /// Use gRPC health checks and reflection.
     Probe,
-    /// List who is in the cluster, and renew one's own certificate.
-    Know,
-    /// Look at anything that is not a secret.
+    /// List users, and manage one's own certificate, devices and notification channels. This needs no role.
+    AnyUser,
+    /// Read anything that is not secret.
     Read,
     /// Start and end runners, use terminals and sessions.
     Operate,
     /// Change a project and its limits.
     Manage,
-    /// Say who belongs to a project, or remove it.
+    /// Assign roles in a project, or remove the project.
     Own,
-    /// Look after hosts.
+    /// Maintain hosts: label, cordon or drain them.
     Maintain,
-    /// Change who and what belongs to the cluster.
+    /// Add and remove users, hosts and nodes, and change the cluster as a whole.
     Administer,
-    /// What nodes do for each other.
+    /// Make the calls that nodes send to each other.
     Peer,
 }
 
 impl Permission {
-    /// The table of roles: the lowest role that has the permission, and whether a role in one project is enough. In that case the
-    /// handler checks the project, or apply does for a command. `docs/roles.md` lists this by request, and a test walks that list.
+    /// Returns the lowest role that has the permission, and whether that role in a single project is enough to make the call. If it is,
+    /// the project is checked later: by the handler for a read, and by the state machine for a change. `docs/roles.md` lists the result
+    /// for each request, and a test checks that list.
     const fn role(self) -> Option<(UserRole, bool)> {
         match self {
-            Self::Probe | Self::Know | Self::Peer => None,
+            Self::Probe | Self::AnyUser | Self::Peer => None,
             Self::Read => Some((UserRole::Viewer, true)),
             Self::Operate => Some((UserRole::Developer, true)),
             Self::Manage => Some((UserRole::Operator, true)),
@@ -50,38 +51,38 @@ impl Permission {
     }
 }
 
-/// A permission as a type, so that a handler says in its signature what it needs.
-pub(crate) trait Needs {
+/// A marker type for a permission, with which a handler declares that permission in its signature.
+pub(crate) trait RequiredPermission {
     const PERMISSION: Permission;
 }
 
-macro_rules! needs {
+macro_rules! permission_markers {
     ($($marker:ident),*) => {
         $(
             #[derive(Debug, Clone, Copy)]
             pub(crate) enum $marker {}
-            impl Needs for $marker {
+            impl RequiredPermission for $marker {
                 const PERMISSION: Permission = Permission::$marker;
             }
         )*
     };
 }
 
-needs!(Know, Read, Operate, Manage, Own, Maintain, Administer, Peer);
+permission_markers!(AnyUser, Read, Operate, Manage, Own, Maintain, Administer, Peer);
 
-/// The table of identities.
+/// Whether this kind of caller can have the permission at all, regardless of roles.
 const fn allowed(actor: &Actor, permission: Permission) -> bool {
     match (actor, permission) {
         (Actor::User(_), Permission::Peer) => false,
         (Actor::User(_), _) | (Actor::Node(_), Permission::Probe | Permission::Read | Permission::Peer) => {
             true
         }
-        // Hosts speak QUIC, and nobody authenticates as the system.
+        // Hosts use their own QUIC connection and not this API, and `System` is never a caller.
         (Actor::Node(_) | Actor::Host(_) | Actor::System, _) => false,
     }
 }
 
-/// A caller that may do what `P` stands for.
+/// A caller that has the permission `P` in at least one project.
 #[derive(Debug, Clone)]
 pub(crate) struct Authorized<P> {
     actor: Actor,
@@ -90,45 +91,45 @@ pub(crate) struct Authorized<P> {
 }
 
 impl<P> Authorized<P> {
-    /// Who calls.
+    /// Returns the user or node that makes the call.
     pub(crate) fn actor(&self) -> &Actor {
         &self.actor
     }
 
-    /// The key that it proved to hold.
+    /// Returns the hash that identifies the caller's certificate key, token or device.
     pub(crate) const fn spki(&self) -> SpkiHash {
         self.spki
     }
 }
 
-impl<P: Needs> Authorized<P> {
+impl<P: RequiredPermission> Authorized<P> {
     pub(crate) fn roles<'a>(&self, state: &'a State) -> &'a Roles {
         Roles::of(state, &self.actor)
     }
 
-    /// Whether the caller may do it in this project; without one, in all.
+    /// Whether the caller has the permission in `project`, or in all projects if it is `None`.
     pub(crate) fn may(&self, state: &State, project: Option<&ProjectName>) -> bool {
         P::PERMISSION.role().is_none_or(|(role, _)| self.roles(state).has(role, project))
     }
 
-    /// As [`Self::may`], for a project name as stored in historical rows.
+    /// Like [`Self::may`], for a project name that is given as text, as in past events.
     pub(crate) fn may_in_project(&self, state: &State, project: &str) -> bool {
         self.may(state, None) || self.may(state, project.parse().ok().as_ref())
     }
 
     /// # Errors
-    /// `not_allowed`, unless [`Self::may`].
+    /// Returns `not_allowed` if [`Self::may`] is false.
     pub(crate) fn require(&self, state: &State, project: Option<&ProjectName>) -> Result<(), Rejected> {
         P::PERMISSION.role().map_or(Ok(()), |(role, _)| self.roles(state).require(role, project))
     }
 
-    /// The runner that `text` means, if the caller may do it there.
+    /// Looks a runner up by name or id, and checks the caller's permission in its project.
     pub(crate) fn runner<'a>(&self, state: &'a State, text: &str) -> Result<&'a RunnerRecord, Rejected> {
         let runner = query::resolve_runner(state, text)?;
         self.require(state, Some(&runner.project)).map(|()| runner)
     }
 
-    /// Removes what a viewer must not see: variables, and a session's content.
+    /// Removes environment variables and session content from the runners of projects in which the caller is only a viewer.
     pub(crate) fn redact<'a>(&self, state: &State, runners: impl IntoIterator<Item = &'a mut v1::Runner>) {
         let roles = self.roles(state);
         let is_viewer = |runner: &&mut v1::Runner| {
@@ -147,12 +148,18 @@ impl<P: Needs> Authorized<P> {
 }
 
 impl Api {
-    /// Refuses a filter that names a project that the caller may not see, where an empty answer would mislead.
-    pub(super) fn require_named<P: Needs>(&self, who: &Authorized<P>, project: &str) -> Result<(), Rejected> {
+    /// Refuses a filter that names a project in which the caller lacks the permission. An empty result would wrongly suggest that the
+    /// project has nothing.
+    pub(super) fn require_project_filter<P: RequiredPermission>(
+        &self,
+        who: &Authorized<P>,
+        project: &str,
+    ) -> Result<(), Rejected> {
         project.parse().map_or(Ok(()), |project| self.raft.read(|state| who.require(state, Some(&project))))
     }
 
-    /// The project whose history to search. A search covers one or all, so a caller who may not see all has to mean one.
+    /// Returns the project whose history is searched; empty means all. A search covers one project or all of them, so a caller who may
+    /// not see all must name one, unless they have a role in exactly one.
     pub(super) fn project_to_search(
         &self,
         who: &Authorized<Read>,
@@ -174,8 +181,8 @@ impl Api {
         })
     }
 
-    /// The caller, if its kind and its roles allow what `P` stands for anywhere.
-    pub(crate) async fn authorize<P: Needs>(
+    /// Checks that the caller has the permission `P`, in at least one project where that is enough. `what` names the call in the error.
+    pub(crate) async fn authorize<P: RequiredPermission>(
         &self,
         caller: &Caller,
         what: &str,
@@ -188,7 +195,7 @@ impl Api {
         };
         if self.raft.read(check).is_err() {
             // The role may have been given through another node a moment ago.
-            Box::pin(self.confirmed()).await.ok();
+            Box::pin(self.confirm_read()).await.ok();
             self.raft.read(check).inspect_err(
                 |_| tracing::info!(actor = %caller.actor, what, "refused: the caller lacks the role"),
             )?;
@@ -198,11 +205,11 @@ impl Api {
 }
 
 impl Caller {
-    /// This caller, if it may do what `P` stands for. `what` goes into the refusal otherwise.
+    /// Checks that this kind of caller can have the permission `P`, without looking at roles. `what` names the call in the error.
     ///
     /// # Errors
-    /// That it may not.
-    fn authorized<P: Needs>(&self, what: &str) -> Result<Authorized<P>, ApiError> {
+    /// Fails if it cannot.
+    fn authorized<P: RequiredPermission>(&self, what: &str) -> Result<Authorized<P>, ApiError> {
         let Self { actor, spki } = self.clone();
         if !allowed(&actor, P::PERMISSION) {
             return Err(ApiError::Denied(format!("{actor} may not call {what}")));
@@ -211,15 +218,15 @@ impl Caller {
     }
 
     /// # Errors
-    /// That it is no node.
+    /// Fails if the caller is not a node.
     pub(crate) fn as_peer(&self) -> Result<Authorized<Peer>, ApiError> {
         self.authorized("methods that are for nodes only")
     }
 
-    /// Whether the caller may use probes.
+    /// Checks that the caller may use health checks and reflection, the least that any API caller may do.
     ///
     /// # Errors
-    /// That it may not.
+    /// Fails for a host.
     pub(crate) fn may_probe(&self) -> Result<(), ApiError> {
         if allowed(&self.actor, Permission::Probe) {
             return Ok(());
@@ -233,7 +240,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_identity_gets_exactly_its_cells_of_the_table() {
+    fn each_kind_of_caller_gets_exactly_its_permissions() {
         let may = |actor: &str| {
             let caller = Caller { actor: actor.parse().unwrap(), spki: [0; 32] };
             [

@@ -9,28 +9,29 @@ use crate::api::error::ApiError;
 use crate::link::certificate::IssueError;
 
 impl Api {
-    /// Certifies the key that a user came with.
+    /// Issues a new certificate for the key with which the user is connected. `connection_key` is the hash of that key.
     ///
     /// # Errors
-    /// Another key, another kind of caller, or a node that is not up to date.
+    /// Fails if the request is for another key, the caller is not a user, or this node's state is not up to date.
     pub(super) async fn renew_user(
         &self,
         actor: &Actor,
-        present: SpkiHash,
+        connection_key: SpkiHash,
         csr_der: &[u8],
     ) -> Result<RenewCertificateResponse, ApiError> {
-        self.serves()?;
+        self.check_not_quarantined()?;
         if !matches!(actor, Actor::User(_)) {
             return Err(ApiError::Denied(format!("{actor} renews its certificate in another way")));
         }
-        let key = PublicKey::from_csr(csr_der).ok().filter(|key| key.hash().0 == present);
+        let key = PublicKey::from_csr(csr_der).ok().filter(|key| key.hash().0 == connection_key);
         let Some(key) = key else {
             let message = "the request is not for the key of this connection";
             return Err(Rejected::bad_argument("csr_der", message, "log in with a new token instead").into());
         };
-        // The registry decided in the handshake; its newest state counts (P17).
+        // The handshake checked the key against this node's state, which may be behind. Catch up first, so that a removed user gets no
+        // certificate (rule P17 in docs/protocol.md).
         self.raft.linearize().await?;
-        let issued = self.issuer.issue_again(actor, &key).map_err(failed)?;
+        let issued = self.issuer.issue_again(actor, &key).map_err(to_api_error)?;
         tracing::info!(%actor, "certificate renewed");
         Ok(RenewCertificateResponse {
             certificate_der: issued.certificate_der.into(),
@@ -39,7 +40,7 @@ impl Api {
     }
 }
 
-fn failed(error: IssueError) -> ApiError {
+fn to_api_error(error: IssueError) -> ApiError {
     match error {
         IssueError::Refused(rejected) => rejected.into(),
         IssueError::NotCommitted(error) => error.into(),

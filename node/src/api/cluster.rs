@@ -1,4 +1,5 @@
-//! `ClusterService`: answers even without a quorum, and labels such answers.
+//! `ClusterService`: the cluster's status, backups, membership, leadership, version and clock. The status is available even without a
+//! quorum, and is then marked as stale.
 
 use std::collections::BTreeMap;
 
@@ -17,10 +18,10 @@ use stratavore_proto::v1::{
 };
 use stratavore_raft::RaftMetrics;
 
-use crate::api::caller::{Administer, Authorized, Know, Maintain, Peer, Read};
+use crate::api::caller::{Administer, AnyUser, Authorized, Maintain, Peer, Read};
 use crate::api::error::ApiError;
 use crate::api::survey::{self, Survey, self_stop_ms};
-use crate::api::{Answers, Api, STATUS_READ_TIMEOUT, clock_reset};
+use crate::api::{Api, ResponseStream, STATUS_READ_TIMEOUT, clock_reset};
 use crate::convert::id;
 use crate::health::clock;
 
@@ -29,7 +30,7 @@ impl Api {
         &self,
         _: Authorized<Administer>,
         request: ExportStateRequest,
-    ) -> Result<Answers<ExportStateResponse>, ApiError> {
+    ) -> Result<ResponseStream<ExportStateResponse>, ApiError> {
         self.export(request.at).await
     }
 
@@ -37,14 +38,14 @@ impl Api {
         &self,
         who: Authorized<Administer>,
         _: SaveSnapshotRequest,
-    ) -> Result<Answers<SaveSnapshotResponse>, ApiError> {
-        self.serves()?;
+    ) -> Result<ResponseStream<SaveSnapshotResponse>, ApiError> {
+        self.check_not_quarantined()?;
         Ok(self.backup(&who))
     }
 
     pub(crate) async fn renew_certificate(
         &self,
-        who: Authorized<Know>,
+        who: Authorized<AnyUser>,
         request: RenewCertificateRequest,
     ) -> Result<RenewCertificateResponse, ApiError> {
         self.renew_user(who.actor(), who.spki(), &request.csr_der).await
@@ -56,26 +57,26 @@ impl Api {
         request: GetStatusRequest,
     ) -> Result<GetStatusResponse, ApiError> {
         if request.local {
-            return Ok(self.own_status());
+            return Ok(self.status_for_peer());
         }
         let stale_wanted = request.read.is_some_and(|read| read.stale);
-        let seen = self.stale();
+        let seen = self.stale_read_info();
         let confirmed = tokio::time::timeout(STATUS_READ_TIMEOUT, self.raft.linearize());
         let (confirmed, survey) = tokio::join!(confirmed, self.survey());
         let quorum = matches!(confirmed, Ok(Ok(_)));
         let info = match confirmed {
             Ok(Ok(applied_index)) if !stale_wanted => v1::ReadInfo { applied_index, stale: false, ..seen },
-            _ => self.stale(),
+            _ => self.stale_read_info(),
         };
-        let own = self.own();
+        let local = self.local_status();
         let (digest_index, digest) = self.raft.digest();
-        let unheard = self.raft.confirmed().map(|at| at.elapsed());
+        let since_quorum = self.raft.confirmed().map(|at| at.elapsed());
         let mut response = self.raft.read(|state| GetStatusResponse {
-            self_stop_ms: if quorum { None } else { self_stop_ms(state, unheard) },
-            ..self.counts(state, &own, &survey)
+            self_stop_ms: if quorum { None } else { self_stop_ms(state, since_quorum) },
+            ..self.cluster_status(state, &local, &survey)
         });
         response.quorum = quorum;
-        response.alarms = self.alarms(&own.figures, quorum, &response.nodes);
+        response.alarms = self.alarms(&local.raft_metrics, quorum, &response.nodes);
         response.digest = data_encoding::HEXLOWER.encode(&digest);
         response.info = Some(v1::ReadInfo { applied_index: digest_index, ..info });
         response.whoami = who.actor().to_string();
@@ -89,25 +90,29 @@ impl Api {
     ) -> Result<RemoveNodeResponse, ApiError> {
         let node = NodeId(request.node);
         self.prepare_removal(node, request.allow_even).await?;
-        // S4: the node may be one of only two that have the last lines.
+        // Session data is stored on a majority of the nodes. Copy this node's data to the remaining voters first, since it may hold one
+        // of only two copies (rule S4 in docs/protocol.md).
         let staying: Vec<u64> =
             self.raft.membership().voters().filter(|voter| *voter != node).map(|voter| voter.0).collect();
         if !staying.is_empty() {
             self.sessions.store.hand_over(&staying).await?;
         }
-        let own = self.own();
-        let show = |state: &State, reply: &Reply| {
-            // A retry under the same request id is only told that it is done.
+        let local = self.local_status();
+        let respond = |state: &State, reply: &Reply| {
+            // A retry with the same request id gets `Done` instead of the node.
             if !matches!(reply, Reply::Node(_) | Reply::Done) {
                 return None;
             }
-            let shown = |record| self.node_of(record, &own, &Survey::default());
-            // A node that was reserved for a backup has no record.
+            let to_proto = |record| self.node_status(record, &local, &Survey::default());
+            // A node id that was reserved for the restore of a backup has no record.
             let reserved = || v1::Node { id: node.0, ..Default::default() };
             let changes_ca = state.cluster().is_some_and(|cluster| cluster.ca_lost_at != 0);
-            Some(RemoveNodeResponse { node: Some(state.node(node).map_or_else(reserved, shown)), changes_ca })
+            Some(RemoveNodeResponse {
+                node: Some(state.node(node).map_or_else(reserved, to_proto)),
+                changes_ca,
+            })
         };
-        self.mutate(&who, &request.request_id, Ok(Command::RemoveNode(RemoveNode { node })), show).await
+        self.mutate(&who, &request.request_id, Ok(Command::RemoveNode(RemoveNode { node })), respond).await
     }
 
     pub(crate) async fn transfer_leader(
@@ -134,11 +139,11 @@ impl Api {
         FinalizeRequest { request_id, version }: FinalizeRequest,
     ) -> Result<FinalizeResponse, ApiError> {
         let version = if version == 0 { COMMAND_VERSION } else { version };
-        let show = |state: &State, reply: &Reply| {
+        let respond = |state: &State, reply: &Reply| {
             let version = state.cluster().map(|cluster| cluster.version);
             version.filter(|_| *reply == Reply::Done).map(|version| FinalizeResponse { version })
         };
-        self.mutate(&who, &request_id, Ok(Command::Finalize(Finalize { version })), show).await
+        self.mutate(&who, &request_id, Ok(Command::Finalize(Finalize { version })), respond).await
     }
 
     pub(crate) async fn set_maintenance(
@@ -146,12 +151,12 @@ impl Api {
         who: Authorized<Maintain>,
         SetMaintenanceRequest { request_id, for_ms }: SetMaintenanceRequest,
     ) -> Result<SetMaintenanceResponse, ApiError> {
-        let show = |state: &State, reply: &Reply| {
+        let respond = |state: &State, reply: &Reply| {
             let response = SetMaintenanceResponse { until_unix_ms: maintenance_until(state, state.now()) };
             (*reply == Reply::Done).then_some(response)
         };
         let command = Command::SetMaintenance(SetMaintenance { for_ms });
-        self.mutate(&who, &request_id, Ok(command), show).await
+        self.mutate(&who, &request_id, Ok(command), respond).await
     }
 
     pub(crate) async fn reset_clock(
@@ -172,7 +177,7 @@ impl Api {
     }
 }
 
-/// When maintenance ends; 0 when none is on at `now`.
+/// Returns when the announced maintenance ends, or 0 if there is none at `now`.
 fn maintenance_until(state: &State, now: Millis) -> i64 {
     let maintenance = state.cluster().and_then(|cluster| cluster.maintenance);
     let on = maintenance.filter(|maintenance| now < maintenance.until);
@@ -186,28 +191,28 @@ impl Api {
         request_id: &str,
         attempt: u8,
     ) -> Result<ResetClockResponse, ApiError> {
-        let asked = id::request_id(request_id)?;
+        let parsed_id = id::request_id(request_id)?;
         let (request_id, reset) =
-            self.raft.read(|state| clock_reset::reset(state, self.clock.now(), asked, attempt));
-        let show = |state: &State, reply: &Reply| {
+            self.raft.read(|state| clock_reset::reset(state, self.clock.now(), parsed_id, attempt));
+        let respond = |state: &State, reply: &Reply| {
             (*reply == Reply::Done).then(|| ResetClockResponse { now_unix_ms: id::millis(state.now()) })
         };
-        self.mutate(who, &request_id.to_string(), Ok(reset), show).await
+        self.mutate(who, &request_id.to_string(), Ok(reset), respond).await
     }
 
-    /// The status that one node gives another: its own, plus the leases if it leads.
-    fn own_status(&self) -> GetStatusResponse {
-        let own = self.own();
-        let leads = own.figures.leader == Some(self.node);
+    /// Returns the status that this node reports to another node: its own details, and the hosts' leases if it is the leader.
+    fn status_for_peer(&self) -> GetStatusResponse {
+        let local = self.local_status();
+        let leads = local.raft_metrics.leader == Some(self.node);
         self.raft.read(|state| GetStatusResponse {
             answered_by: self.node.0,
             nodes: state
                 .node(self.node)
-                .map(|node| self.node_of(node, &own, &Survey::default()))
+                .map(|node| self.node_status(node, &local, &Survey::default()))
                 .into_iter()
                 .collect(),
             hosts: self
-                .hosts_present(state)
+                .current_hosts(state)
                 .filter(|_| leads)
                 .map(|host| self.host(host, state, None))
                 .collect(),
@@ -216,11 +221,16 @@ impl Api {
         })
     }
 
-    fn hosts_present<'a>(&self, state: &'a State) -> impl Iterator<Item = &'a HostRecord> + use<'a> {
+    fn current_hosts<'a>(&self, state: &'a State) -> impl Iterator<Item = &'a HostRecord> + use<'a> {
         state.hosts().filter(|host| host.state != HostState::Removed)
     }
 
-    fn counts(&self, state: &State, own: &survey::Own, survey: &Survey) -> GetStatusResponse {
+    fn cluster_status(
+        &self,
+        state: &State,
+        local: &survey::LocalStatus,
+        survey: &Survey,
+    ) -> GetStatusResponse {
         let count = |shown: ShownState| (shown.as_str().to_owned(), state.count(shown));
         let runners_by_state: BTreeMap<String, u32> =
             ShownState::ALL.into_iter().map(count).filter(|(_, n)| *n > 0).collect();
@@ -229,9 +239,9 @@ impl Api {
             cluster_id: state.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default(),
             incarnation: state.incarnation(),
             answered_by: self.node.0,
-            nodes: nodes.map(|node| self.node_of(node, own, survey)).collect(),
+            nodes: nodes.map(|node| self.node_status(node, local, survey)).collect(),
             hosts: self
-                .hosts_present(state)
+                .current_hosts(state)
                 .map(|host| self.host(host, state, survey.lease_ms_left(host.id)))
                 .collect(),
             runners_by_state,
@@ -246,42 +256,48 @@ impl Api {
         }
     }
 
-    /// Reads the state, so call it before a read and not within one.
-    fn own(&self) -> Box<survey::Own> {
-        Box::new(survey::Own {
-            figures: self.raft.metrics(),
+    /// Collects this node's own status. It locks the state, so it must not be called from within another read.
+    fn local_status(&self) -> Box<survey::LocalStatus> {
+        Box::new(survey::LocalStatus {
+            raft_metrics: self.raft.metrics(),
             quarantined: self.quarantine.why().unwrap_or_default(),
             clock_ahead_ms: self.clock.ahead_ms(),
             alarms: [self.history.alarms(), self.sessions.alarms()].concat(),
         })
     }
 
-    fn node_of(&self, node: &NodeRecord, own: &survey::Own, survey: &Survey) -> v1::Node {
-        let known = (node.id == self.node).then(|| own.clone());
-        survey::shown(node, known, survey.node(node.id), own.figures.leader, &self.raft.membership())
+    fn node_status(&self, node: &NodeRecord, local: &survey::LocalStatus, survey: &Survey) -> v1::Node {
+        let known = (node.id == self.node).then(|| local.clone());
+        survey::node_to_proto(
+            node,
+            known,
+            survey.node(node.id),
+            local.raft_metrics.leader,
+            &self.raft.membership(),
+        )
     }
 }
 
 impl Api {
-    fn alarms(&self, figures: &RaftMetrics, quorum: bool, nodes: &[v1::Node]) -> Vec<String> {
-        let mut alarms = own_alarms(figures, quorum);
+    fn alarms(&self, raft_metrics: &RaftMetrics, quorum: bool, nodes: &[v1::Node]) -> Vec<String> {
+        let mut alarms = raft_alarms(raft_metrics, quorum);
         alarms.extend(self.quarantine.dispute());
-        alarms.extend(nodes.iter().flat_map(alarms_of));
+        alarms.extend(nodes.iter().flat_map(node_alarms));
         let full = self.hub.full_disks();
         alarms.extend(self.raft.read(|state| {
             let name = |id: &HostId| state.host(*id).map(|host| host.name.to_string());
             let alarm = |name| format!("host {name}: its disk is full, new runners wait there");
             let mut found: Vec<_> = full.iter().filter_map(name).map(alarm).collect();
-            found.extend(unlisted(state));
-            found.extend(backlog(state));
+            found.extend(recovery_alarm(state));
+            found.extend(backlog_alarm(state));
             found
         }));
         alarms
     }
 }
 
-/// The problems that a node reports about itself.
-fn alarms_of(node: &v1::Node) -> Vec<String> {
+/// Returns the alarms that follow from a node's report about itself.
+fn node_alarms(node: &v1::Node) -> Vec<String> {
     let mut alarms = node.alarms.clone();
     if !node.quarantined.is_empty() {
         alarms.push(format!(
@@ -299,16 +315,17 @@ fn alarms_of(node: &v1::Node) -> Vec<String> {
     alarms
 }
 
-/// P30: what a recovery waits for.
-fn unlisted(state: &State) -> Option<String> {
+/// Returns an alarm while a restored cluster waits for hosts to report their runners. Until then it does not place older runners, which
+/// may still be running there (rule P30).
+fn recovery_alarm(state: &State) -> Option<String> {
     let hosts = stratavore_scheduler::awaited(state)?;
     Some(format!(
         "recovery: runners from before it are not placed until these hosts have reported their runners: {hosts}"
     ))
 }
 
-/// P26: the alarm about a backlog that is running out of space.
-fn backlog(state: &State) -> Option<String> {
+/// Returns an alarm when events that Postgres or RabbitMQ has not received yet are filling the event log (rule P26).
+fn backlog_alarm(state: &State) -> Option<String> {
     let backlog = state.backlog();
     let what = match (backlog.is_full(), backlog.holds_back_launches(), backlog.is_alarming()) {
         (true, ..) => "new launches are refused and nothing starts",
@@ -323,18 +340,18 @@ fn backlog(state: &State) -> Option<String> {
     ))
 }
 
-fn own_alarms(figures: &RaftMetrics, quorum: bool) -> Vec<String> {
+fn raft_alarms(raft_metrics: &RaftMetrics, quorum: bool) -> Vec<String> {
     let mut alarms = Vec::new();
     if !quorum {
         alarms.push("no quorum: changes wait, and reads may be stale".to_owned());
     }
-    if figures.apply_panics > 0 {
+    if raft_metrics.apply_panics > 0 {
         alarms.push(format!(
             "{} commands hit a bug and were refused; see system.alert in `stratavore events`",
-            figures.apply_panics
+            raft_metrics.apply_panics
         ));
     }
-    if !figures.reserve_present {
+    if !raft_metrics.reserve_present {
         alarms.push("the disk was full: the reserve file is gone, free some space".to_owned());
     }
     alarms

@@ -1,11 +1,12 @@
-//! What a call can fail with, and what its caller is told: a kind, a stable reason, and the next step for a person.
+//! The errors of API calls, and their conversion to a [`Refusal`], the form that a caller receives: a kind, a stable reason for programs,
+//! a message, and a suggested next step for people.
 
 use std::borrow::Cow;
 
 use stratavore_model::{Code as Reason, Millis, Rejected};
 use stratavore_raft::{EventError, ProposeError, ReadError, TransferError};
 
-/// What an API call can fail with.
+/// An error of an API call.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ApiError {
     #[error(transparent)]
@@ -20,10 +21,10 @@ pub(crate) enum ApiError {
     Transfer(#[from] TransferError),
     #[error(transparent)]
     Store(#[from] stratavore_store::Error),
-    /// The disk or the leader did not allow a backup.
+    /// A backup could not be written.
     #[error("{0}")]
     Backup(String),
-    /// The state is not at the index that was asked for.
+    /// The state is not at the Raft index that an export asked for.
     #[error("{0}")]
     OtherIndex(String),
     /// The caller is known but may not do this.
@@ -32,19 +33,19 @@ pub(crate) enum ApiError {
     /// This node does not serve the method: the caller is of a newer version, or does not know the API.
     #[error("{0}")]
     NoMethod(String),
-    /// The connection brought no identity.
+    /// The connection has no client certificate.
     #[error("{0}")]
     Unauthenticated(String),
     /// The host's agent did not answer in time or its connection broke.
     #[error("{message}")]
     HostUnavailable { message: String },
-    /// Postgres does not answer, or answers wrongly.
+    /// The history's Postgres or RabbitMQ server is unreachable or has returned an error.
     #[error("{message}")]
     HistoryUnavailable { message: String, next: String },
-    /// The caller waited as long as it may.
+    /// The call has reached its time limit.
     #[error("{0}")]
     Deadline(String),
-    /// The refusal of another node that was asked on the caller's behalf.
+    /// The error of another node to which the call was forwarded.
     #[error("{}", .0.message)]
     Relayed(Box<Refusal>),
     /// A bug: the details are in the log.
@@ -52,7 +53,7 @@ pub(crate) enum ApiError {
     Internal(String),
 }
 
-/// The sort of failure; callers use it to decide whether to retry, and the CLI to choose its exit code.
+/// The category of an error, named after the gRPC codes. Callers use it to decide whether to retry, and the CLI to choose its exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     InvalidArgument,
@@ -70,15 +71,17 @@ pub(crate) enum Kind {
     Unauthenticated,
 }
 
-/// A refusal as it is sent to the caller.
+/// An error in the form that is sent to the caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Refusal {
     pub(crate) kind: Kind,
     pub(crate) reason: Cow<'static, str>,
     pub(crate) message: String,
+    /// What the user can do about it.
     pub(crate) next: String,
+    /// The request field that is wrong, if any.
     pub(crate) field: String,
-    /// For callers that were refused because of their clock.
+    /// The cluster's time, if the request was refused because the caller's clock differs from it.
     pub(crate) cluster_time: Option<Millis>,
 }
 
@@ -101,8 +104,8 @@ impl From<ApiError> for Refusal {
     }
 }
 
-const LOOK_UP: &str = "look the object up, or retry with the same request id";
-const ANOTHER_NODE: &str = "retry in a moment, or name another node with --cluster HOST:PORT";
+const CHECK_OUTCOME_HINT: &str = "look the object up, or retry with the same request id";
+const OTHER_NODE_HINT: &str = "retry in a moment, or name another node with --cluster HOST:PORT";
 
 fn refusal(error: ApiError) -> Refusal {
     let text = error.to_string();
@@ -111,13 +114,13 @@ fn refusal(error: ApiError) -> Refusal {
         ApiError::Relayed(refusal) => *refusal,
         ApiError::Propose(error) => from_propose(&error, text),
         ApiError::Read(ReadError::NotLeader { .. }) => {
-            Refusal::new(Kind::Unavailable, "not_leader", text, ANOTHER_NODE)
+            Refusal::new(Kind::Unavailable, "not_leader", text, OTHER_NODE_HINT)
         }
         ApiError::Read(ReadError::Unavailable(_)) => {
             Refusal::new(Kind::Unavailable, "no_quorum", text, "retry in a moment, or read with --stale")
         }
         ApiError::Read(ReadError::Stopped(_)) => {
-            Refusal::new(Kind::Unavailable, "node_stopped", text, ANOTHER_NODE)
+            Refusal::new(Kind::Unavailable, "node_stopped", text, OTHER_NODE_HINT)
         }
         ApiError::Store(error) => from_store(&error, text),
         ApiError::Transfer(error) => from_transfer(&error, text),
@@ -125,7 +128,7 @@ fn refusal(error: ApiError) -> Refusal {
             Refusal::new(Kind::OutOfRange, "events_trimmed", text, "subscribe without --since")
         }
         ApiError::Events(EventError::Storage(_)) => {
-            Refusal::new(Kind::Unavailable, "storage_failed", text, ANOTHER_NODE)
+            Refusal::new(Kind::Unavailable, "storage_failed", text, OTHER_NODE_HINT)
         }
         ApiError::Backup(_) => Refusal::new(
             Kind::FailedPrecondition,
@@ -182,19 +185,23 @@ fn from_store(error: &stratavore_store::Error, text: String) -> Refusal {
         Error::Conflict(_) => (Kind::FailedPrecondition, "store_conflict", "look at `stratavore doctor`"),
         Error::Deleted => (Kind::NotFound, "session_not_found", "`stratavore sessions` lists what there is"),
         Error::Full(_) => (Kind::ResourceExhausted, "store_full", ""),
-        Error::Unavailable(_) | Error::Io(_) => (Kind::Unavailable, "store_unavailable", ANOTHER_NODE),
+        Error::Unavailable(_) | Error::Io(_) => (Kind::Unavailable, "store_unavailable", OTHER_NODE_HINT),
     };
     Refusal::new(kind, reason, text, next)
 }
 
 fn from_propose(error: &ProposeError, text: String) -> Refusal {
     match error {
-        ProposeError::NotLeader { .. } => Refusal::new(Kind::Unavailable, "not_leader", text, ANOTHER_NODE),
-        ProposeError::Unknown(_) => Refusal::new(Kind::Unavailable, "outcome_unknown", text, LOOK_UP),
+        ProposeError::NotLeader { .. } => {
+            Refusal::new(Kind::Unavailable, "not_leader", text, OTHER_NODE_HINT)
+        }
+        ProposeError::Unknown(_) => {
+            Refusal::new(Kind::Unavailable, "outcome_unknown", text, CHECK_OUTCOME_HINT)
+        }
         ProposeError::Refused(_) => {
             Refusal::new(Kind::FailedPrecondition, "node_version", text, "upgrade all nodes to one version")
         }
-        ProposeError::Stopped(_) => Refusal::new(Kind::Unavailable, "node_stopped", text, ANOTHER_NODE),
+        ProposeError::Stopped(_) => Refusal::new(Kind::Unavailable, "node_stopped", text, OTHER_NODE_HINT),
         ProposeError::TooLarge { .. } => Refusal::new(
             Kind::InvalidArgument,
             "bad_argument",
@@ -206,7 +213,9 @@ fn from_propose(error: &ProposeError, text: String) -> Refusal {
 
 fn from_transfer(error: &TransferError, text: String) -> Refusal {
     match error {
-        TransferError::NotLeader { .. } => Refusal::new(Kind::Unavailable, "not_leader", text, ANOTHER_NODE),
+        TransferError::NotLeader { .. } => {
+            Refusal::new(Kind::Unavailable, "not_leader", text, OTHER_NODE_HINT)
+        }
         TransferError::Refused(_) => Refusal::new(
             Kind::FailedPrecondition,
             "no_successor",
@@ -233,7 +242,7 @@ fn from_rejected(rejected: Rejected) -> Refusal {
     }
 }
 
-/// Which kind of failure a reason is; the CLI derives its exit code from this.
+/// Maps a rejection's reason to its kind, from which the CLI derives its exit code.
 const fn kind_of(reason: Reason) -> Kind {
     match reason {
         Reason::ProjectNotFound

@@ -1,5 +1,5 @@
-//! `EventService`: the event log from any point on, then live. Level-triggered: after every change of the applied index, reading
-//! continues from the cursor, so nothing can be missed or duplicated.
+//! `EventService`: streams the event log from a given position, and optionally follows new events. A subscription keeps a cursor, and
+//! reads on from it whenever the node has applied more Raft entries, so it cannot miss or repeat an event.
 
 use stratavore_model::{EventId, EventKind, RecordedEvent, Rejected};
 use stratavore_proto::v1::{EventGap, SubscribeEventsRequest, SubscribeEventsResponse};
@@ -9,15 +9,15 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::api::caller::{Authorized, Read};
 use crate::api::error::ApiError;
-use crate::api::{Answers, Api, STREAM_QUEUE};
+use crate::api::{Api, ResponseStream, STREAM_QUEUE};
 use crate::convert::{event, id};
 use crate::history::pattern;
 use crate::server::tasks::TaskKind;
 
-/// Events per message.
+/// The most events in one streamed message.
 const PAGE: usize = 500;
 
-/// Type patterns of one subscription: more than there are types.
+/// The most type patterns in one request. Wildcards make more unnecessary.
 const TYPES_MAX: usize = 64;
 
 type Sender = mpsc::Sender<Result<SubscribeEventsResponse, ApiError>>;
@@ -27,9 +27,9 @@ impl Api {
         &self,
         who: Authorized<Read>,
         request: SubscribeEventsRequest,
-    ) -> Result<Answers<SubscribeEventsResponse>, ApiError> {
-        self.confirmed().await?;
-        self.require_named(&who, &request.project)?;
+    ) -> Result<ResponseStream<SubscribeEventsResponse>, ApiError> {
+        self.confirm_read().await?;
+        self.require_project_filter(&who, &request.project)?;
         let filter = Filter::new(&request)?;
         let cursor = match (request.after, request.follow) {
             (Some(after), _) => Some(id::event_id_of(after)),
@@ -39,23 +39,24 @@ impl Api {
         let (out, stream) = mpsc::channel(STREAM_QUEUE);
         let (raft, follow) = (self.raft.clone(), request.follow);
         let subscription = Subscription { who, raft, filter, cursor, follow, out: out.clone() };
-        self.fill(TaskKind::Subscription, out, subscription.run());
+        self.spawn_stream_task(TaskKind::Subscription, out, subscription.run());
         Ok(ReceiverStream::new(stream))
     }
 }
 
-/// Refuses patterns that no event can match: an empty answer would hide the typo.
+/// Refuses type patterns that no event can match, since an empty result would hide the typo.
 pub(super) fn check_types(patterns: &[String], can_fit: fn(&String) -> bool) -> Result<(), Rejected> {
     if patterns.len() > TYPES_MAX {
         let message = format!("{} types, at most {TYPES_MAX} are possible", patterns.len());
         return Err(Rejected::bad_argument("types", message, "use a prefix such as 'runner.*'"));
     }
     let Some(unknown) = patterns.iter().find(|pattern| !can_fit(pattern)) else { return Ok(()) };
-    let offer = |kind: &EventKind| match kind.as_str().split_once('.') {
+    let suggestion = |kind: &EventKind| match kind.as_str().split_once('.') {
         Some((family, _)) if !unknown.starts_with(family) => format!("{family}.*"),
         _ => kind.to_string(),
     };
-    let known = Vec::from_iter(EventKind::ALL.iter().map(offer).collect::<std::collections::BTreeSet<_>>());
+    let known =
+        Vec::from_iter(EventKind::ALL.iter().map(suggestion).collect::<std::collections::BTreeSet<_>>());
     Err(Rejected::bad_argument(
         "types",
         format!("there is no event type \"{unknown:.80}\""),
@@ -63,7 +64,7 @@ pub(super) fn check_types(patterns: &[String], can_fit: fn(&String) -> bool) -> 
     ))
 }
 
-/// What a subscriber wants to see.
+/// The project and event types that a subscriber has asked for. Empty means all.
 struct Filter {
     project: String,
     types: Vec<String>,
@@ -75,7 +76,7 @@ impl Filter {
         Ok(Self { project: request.project.clone(), types: request.types.clone() })
     }
 
-    fn passes(&self, event: &RecordedEvent) -> bool {
+    fn matches(&self, event: &RecordedEvent) -> bool {
         let project = event.project.as_ref().map_or("", |project| project.as_str());
         (self.project.is_empty() || self.project == project) && pattern::fits(event, &self.types)
     }
@@ -95,7 +96,7 @@ impl Subscription {
         let mut applied = self.raft.applied();
         loop {
             applied.mark_unchanged();
-            match self.page().await {
+            match self.send_page().await {
                 Ok(true) => continue,
                 Ok(false) if !self.follow => return,
                 Ok(false) => {}
@@ -110,33 +111,34 @@ impl Subscription {
         }
     }
 
-    /// Sends the next page. False when the log has no more for now.
-    async fn page(&mut self) -> Result<bool, ApiError> {
+    /// Sends the next page of events. Returns false if the log has no more at the moment.
+    async fn send_page(&mut self) -> Result<bool, ApiError> {
         let events = match self.raft.events_after(self.cursor, PAGE) {
             Ok(events) => events,
             Err(EventError::Trimmed { oldest }) => {
-                self.gap(oldest).await;
+                self.report_gap(oldest).await;
                 return Ok(true);
             }
             Err(error) => return Err(error.into()),
         };
         let Some(last) = events.last() else { return Ok(false) };
         self.cursor = Some(last.id);
-        let mut shown: Vec<_> =
-            events.iter().filter(|event| self.filter.passes(event)).map(event::to_proto).collect();
-        self.raft.read(|state| shown.retain(|event| self.who.may_in_project(state, &event.project)));
-        if !shown.is_empty() {
-            self.raft.read(|state| event::name_runners(&mut shown, state));
-            self.out.send(Ok(SubscribeEventsResponse { events: shown, gap: None })).await.ok();
+        let mut visible: Vec<_> =
+            events.iter().filter(|event| self.filter.matches(event)).map(event::to_proto).collect();
+        self.raft.read(|state| visible.retain(|event| self.who.may_in_project(state, &event.project)));
+        if !visible.is_empty() {
+            self.raft.read(|state| event::name_runners(&mut visible, state));
+            self.out.send(Ok(SubscribeEventsResponse { events: visible, gap: None })).await.ok();
         }
         Ok(true)
     }
 
-    /// P16: reports the trimmed range, then the stream continues with the oldest kept event.
-    async fn gap(&mut self, oldest: EventId) {
+    /// Tells the subscriber that events were trimmed before it read them, and moves the cursor to the oldest remaining event (rule P16 in
+    /// docs/protocol.md).
+    async fn report_gap(&mut self, oldest: EventId) {
         let gap = EventGap { from: self.cursor.map(id::event_id), to: Some(id::event_id(oldest)) };
         self.out.send(Ok(SubscribeEventsResponse { events: Vec::new(), gap: Some(gap) })).await.ok();
-        // Without any kept event `oldest` is the newest one deleted.
+        // If no event remains, `oldest` is the id of the newest deleted one.
         self.cursor = match self.raft.oldest_event() {
             Ok(Some(kept)) => before(kept),
             Ok(None) | Err(_) => Some(oldest),
@@ -184,15 +186,15 @@ mod tests {
     #[test]
     fn types_match_exactly_or_by_prefix() {
         let started = event(EventKind::RunnerStarted, Some("p"));
-        assert!(filter("", &[]).passes(&started));
-        assert!(filter("p", &["runner.started"]).passes(&started));
-        assert!(filter("", &["host.*", "runner.*"]).passes(&started));
+        assert!(filter("", &[]).matches(&started));
+        assert!(filter("p", &["runner.started"]).matches(&started));
+        assert!(filter("", &["host.*", "runner.*"]).matches(&started));
         for typo in ["run.*", "runner"] {
             assert!(check_types(&[typo.to_owned()], pattern::can_fit).is_err(), "{typo}");
         }
-        assert!(!filter("", &["runner.stopped"]).passes(&started));
-        assert!(!filter("q", &[]).passes(&started));
-        assert!(!filter("q", &[]).passes(&event(EventKind::HostReady, None)));
+        assert!(!filter("", &["runner.stopped"]).matches(&started));
+        assert!(!filter("q", &[]).matches(&started));
+        assert!(!filter("q", &[]).matches(&event(EventKind::HostReady, None)));
     }
 
     #[test]

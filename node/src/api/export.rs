@@ -1,5 +1,5 @@
-//! `cluster export`: the whole replicated state at one applied index, for people and for comparing nodes. Anything that could be used to
-//! act is left out, so it is not a backup.
+//! Implements `stratavore cluster export`, which streams the whole replicated state at one Raft index as JSON, for reading and for
+//! comparing nodes. Keys and other secrets are left out, so an export is not a backup.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use data_encoding::HEXLOWER;
@@ -10,17 +10,17 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::api::error::ApiError;
-use crate::api::{Answers, Api, STREAM_QUEUE};
+use crate::api::{Api, ResponseStream, STREAM_QUEUE};
 use crate::server::tasks::TaskKind;
 
-/// Bytes per message: far below any client's limit, large enough to need few messages.
+/// The size of each streamed message: far below any client's limit, and large enough that few messages are needed.
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// Fields that are never shown: the signing key, the hashes that tokens are checked against, and commands' environments. Of the last,
-/// only the names are shown.
+/// Secret fields: the CA's private key, the hashes of tokens, and the environment variables of commands. The variables' names are still
+/// exported.
 const SECRETS: [&str; 3] = ["ca_key_der", "secret_sha256", "env"];
 
-/// Fields of bytes, which read better as hexadecimal digits.
+/// Fields that hold bytes, which are exported in hexadecimal.
 const BYTES: [&str; 6] = ["ca_cert_der", "spki", "nonce", "payload", "before", "head"];
 
 type Item = Result<ExportStateResponse, ApiError>;
@@ -33,12 +33,12 @@ struct Export {
 }
 
 impl Api {
-    /// Starts an export of the state at `at`, 0 = as it is now.
+    /// Starts an export of the state at Raft index `at`, or of the current state if `at` is 0.
     ///
     /// # Errors
-    /// When the state here is at another index, or, where the newest is asked for, the leader does not confirm.
-    pub(super) async fn export(&self, at: u64) -> Result<Answers<ExportStateResponse>, ApiError> {
-        // What was applied at an index is the same everywhere, so it needs no confirmation.
+    /// Fails if this node's state is at another index, or if the node cannot confirm with the leader that it is up to date.
+    pub(super) async fn export(&self, at: u64) -> Result<ResponseStream<ExportStateResponse>, ApiError> {
+        // The state at a given index is the same on all nodes, so an index that is already applied needs no confirmation.
         if at == 0 || at > *self.raft.applied().borrow() {
             self.raft.linearize().await?;
         }
@@ -81,38 +81,38 @@ impl Export {
 }
 
 async fn send(export: Export, out: &mpsc::Sender<Item>) {
-    let mut text = Text { buffer: BytesMut::new(), index: export.index, out };
-    // The reader may go at any time.
-    drop(write(&export, &mut text).await);
+    let mut writer = ChunkWriter { buffer: BytesMut::new(), index: export.index, out };
+    // An error only means that the client has disconnected.
+    drop(write(&export, &mut writer).await);
 }
 
-struct Gone;
+struct Disconnected;
 
-async fn write(export: &Export, text: &mut Text<'_>) -> Result<(), Gone> {
-    text.put("{\"apiVersion\":\"stratavore.v1\",\"kind\":\"StateExport\"").await?;
-    text.put(&format!(",\"applied_index\":{}", export.index)).await?;
+async fn write(export: &Export, writer: &mut ChunkWriter<'_>) -> Result<(), Disconnected> {
+    writer.put("{\"apiVersion\":\"stratavore.v1\",\"kind\":\"StateExport\"").await?;
+    writer.put(&format!(",\"applied_index\":{}", export.index)).await?;
     if let Value::Object(head) = &export.head {
         for (key, value) in head {
-            text.put(&format!(",\n\"{key}\":{value}")).await?;
+            writer.put(&format!(",\n\"{key}\":{value}")).await?;
         }
     }
-    text.put(",\n\"tables\":{").await?;
+    writer.put(",\n\"tables\":{").await?;
     let mut rows = export.rows.iter().peekable();
     for (at, table) in Table::ALL.into_iter().enumerate() {
         let comma = if at == 0 { "" } else { "," };
-        text.put(&format!("{comma}\n\"{}\":[", name(table))).await?;
+        writer.put(&format!("{comma}\n\"{}\":[", name(table))).await?;
         let mut separator = "\n";
-        // Rows come table by table.
+        // The rows are ordered by table.
         while let Some(row) = rows.next_if(|row| row.table() == table) {
-            text.put(separator).await?;
-            text.put(&readable(row).to_string()).await?;
+            writer.put(separator).await?;
+            writer.put(&readable(row).to_string()).await?;
             separator = ",\n";
         }
-        text.put("]").await?;
+        writer.put("]").await?;
     }
-    text.put("}}\n").await?;
-    text.flush().await?;
-    text.send(Bytes::new()).await
+    writer.put("}}\n").await?;
+    writer.flush().await?;
+    writer.send(Bytes::new()).await
 }
 
 const fn name(table: Table) -> &'static str {
@@ -139,7 +139,7 @@ const fn name(table: Table) -> &'static str {
     }
 }
 
-/// A row in readable form: no wrapping table name, no secrets, and no bytes as lists of numbers.
+/// Converts a row to JSON without the enclosing variant name and without secrets, and with bytes in hexadecimal.
 fn readable(row: &Row) -> Value {
     let value = serde_json::to_value(row).unwrap_or_else(|error| Value::String(error.to_string()));
     let mut inner = match value {
@@ -147,29 +147,31 @@ fn readable(row: &Row) -> Value {
         other => other,
     };
     inner.sort_all_objects();
-    cleaned(inner)
+    redact(inner)
 }
 
-fn cleaned(value: Value) -> Value {
+fn redact(value: Value) -> Value {
     match value {
-        Value::Object(fields) => Value::Object(fields.into_iter().filter_map(field).collect::<Map<_, _>>()),
-        Value::Array(items) => Value::Array(items.into_iter().map(cleaned).collect()),
+        Value::Object(fields) => {
+            Value::Object(fields.into_iter().filter_map(redact_field).collect::<Map<_, _>>())
+        }
+        Value::Array(items) => Value::Array(items.into_iter().map(redact).collect()),
         other => other,
     }
 }
 
-fn field((key, value): (String, Value)) -> Option<(String, Value)> {
+fn redact_field((key, value): (String, Value)) -> Option<(String, Value)> {
     let value = match key.as_str() {
         "env" => names(&value),
         "secret_value" | "secret_url" | "secret_token" | "secret_key" => "left out".into(),
         key if SECRETS.contains(&key) => return None,
-        key if BYTES.contains(&key) => hex(&value).unwrap_or_else(|| cleaned(value)),
-        _ => cleaned(value),
+        key if BYTES.contains(&key) => hex(&value).unwrap_or_else(|| redact(value)),
+        _ => redact(value),
     };
     Some((key, value))
 }
 
-/// The names from a list of name-value pairs.
+/// Returns the names from a list of name-value pairs.
 fn names(pairs: &Value) -> Value {
     let pairs = pairs.as_array().into_iter().flatten();
     Value::Array(pairs.filter_map(|pair| pair.get(0).cloned()).collect())
@@ -181,27 +183,27 @@ fn hex(bytes: &Value) -> Option<Value> {
     Some(Value::String(HEXLOWER.encode(&bytes?)))
 }
 
-/// Gathers small pieces into messages.
-struct Text<'a> {
+/// Buffers small pieces of text, and sends them in large messages.
+struct ChunkWriter<'a> {
     buffer: BytesMut,
     index: u64,
     out: &'a mpsc::Sender<Item>,
 }
 
-impl Text<'_> {
-    async fn put(&mut self, piece: &str) -> Result<(), Gone> {
+impl ChunkWriter<'_> {
+    async fn put(&mut self, piece: &str) -> Result<(), Disconnected> {
         self.buffer.put_slice(piece.as_bytes());
         if self.buffer.len() < CHUNK_BYTES { Ok(()) } else { self.flush().await }
     }
 
-    async fn flush(&mut self) -> Result<(), Gone> {
+    async fn flush(&mut self) -> Result<(), Disconnected> {
         let data = self.buffer.split().freeze();
         if data.is_empty() { Ok(()) } else { self.send(data).await }
     }
 
-    async fn send(&self, data: Bytes) -> Result<(), Gone> {
+    async fn send(&self, data: Bytes) -> Result<(), Disconnected> {
         let message = ExportStateResponse { data, applied_index: self.index };
-        self.out.send(Ok(message)).await.map_err(|_| Gone)
+        self.out.send(Ok(message)).await.map_err(|_| Disconnected)
     }
 }
 
@@ -260,9 +262,9 @@ mod tests {
     }
 
     #[test]
-    fn of_an_environment_the_names_stand() {
+    fn an_environment_is_exported_as_names_only() {
         let spec = RunnerSpec { env: vec![("API_KEY".into(), "sk-1".into())], ..RunnerSpec::default() };
-        let shown = cleaned(serde_json::to_value(Arc::new(spec)).unwrap());
+        let shown = redact(serde_json::to_value(Arc::new(spec)).unwrap());
         assert_eq!(shown["env"], serde_json::json!(["API_KEY"]));
     }
 

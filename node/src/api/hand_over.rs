@@ -1,4 +1,5 @@
-//! An administrator's changes of leadership and votes: requested through any node, done by the leader.
+//! Transfers Raft leadership and prepares the removal of a node, at an administrator's request. Any node accepts such a request, and
+//! forwards a transfer to the leader.
 
 use stratavore_model::{Code, NodeId, Rejected};
 use stratavore_raft::ReadError;
@@ -7,10 +8,11 @@ use crate::api::Api;
 use crate::api::error::ApiError;
 
 impl Api {
-    /// Hands leadership to `node` (0 = any voter), from whichever node leads now; returns the new leader.
+    /// Transfers leadership to `node`, or to any voter if it is 0, and returns the new leader. If this node is not the leader, it
+    /// forwards the request.
     ///
     /// # Errors
-    /// No such voter, no leader, or no node can take over.
+    /// Fails if `node` is not a voter, there is no leader, or no node can take over.
     pub(super) async fn hand_over_anywhere(&self, node: u64) -> Result<u64, ApiError> {
         let leader = self.raft.metrics().leader;
         match leader {
@@ -20,10 +22,10 @@ impl Api {
         }
     }
 
-    /// The same on the node that leads.
+    /// Transfers leadership from this node to `node`, or to any voter if it is 0.
     ///
     /// # Errors
-    /// As [`Self::hand_over_anywhere`]; also that this node does not lead (any more).
+    /// Fails like [`Self::hand_over_anywhere`], and also if this node is not the leader.
     pub(super) async fn hand_over_here(&self, node: u64) -> Result<u64, ApiError> {
         let to = (node != 0).then_some(NodeId(node));
         if let Some(to) = to {
@@ -36,18 +38,18 @@ impl Api {
         Ok(leader.0)
     }
 
-    /// What has to hold before a node may be removed: an odd number of voters is left, unless that was waived, and
-    /// the leader is another one, so that nothing waits for an election.
+    /// Checks that an odd number of voters remains without `node`, unless `allow_even` is set. If `node` is the leader, transfers
+    /// leadership first, so that its removal causes no election.
     ///
     /// # Errors
-    /// The refusal.
+    /// Fails if there is no quorum, an even number would remain, or the transfer fails.
     pub(super) async fn prepare_removal(&self, node: NodeId, allow_even: bool) -> Result<(), ApiError> {
-        self.confirmed().await?;
-        let present: Vec<NodeId> =
+        self.confirm_read().await?;
+        let members: Vec<NodeId> =
             self.raft.read(|state| state.nodes().filter(|node| !node.removed).map(|node| node.id).collect());
-        check_votes(&self.voters(), &present, node, allow_even)?;
+        check_votes(&self.voters(), &members, node, allow_even)?;
         let leads = self.raft.metrics().leader == Some(node);
-        if leads && present.len() > 1 {
+        if leads && members.len() > 1 {
             self.hand_over_anywhere(0).await?;
         }
         Ok(())
@@ -66,21 +68,27 @@ fn check_voter(voters: &[NodeId], node: NodeId) -> Result<(), Rejected> {
     Err(Rejected::new(Code::NodeNotFound, message, "look at `stratavore cluster status`").field("node"))
 }
 
-/// P21: a voter that leaves is replaced by a learner; without one, an even number would be left.
+/// Refuses a removal that would leave an even number of voters. If there is a learner, it replaces the voter, and the number stays the
+/// same (rule P21 in docs/protocol.md).
 fn check_votes(
     voters: &[NodeId],
-    present: &[NodeId],
+    members: &[NodeId],
     leaving: NodeId,
     allow_even: bool,
 ) -> Result<(), Rejected> {
-    let spare = present.iter().any(|node| *node != leaving && !voters.contains(node));
-    let rest = voters.len().saturating_sub(1);
-    if allow_even || spare || !voters.contains(&leaving) || rest == 0 || !rest.is_multiple_of(2) {
+    let has_learner = members.iter().any(|node| *node != leaving && !voters.contains(node));
+    let remaining = voters.len().saturating_sub(1);
+    if allow_even
+        || has_learner
+        || !voters.contains(&leaving)
+        || remaining == 0
+        || !remaining.is_multiple_of(2)
+    {
         return Ok(());
     }
     let message = format!(
-        "{rest} voters would be left, which survive no more failures than {}, so one would lose its vote",
-        rest - 1
+        "{remaining} voters would be left, which survive no more failures than {}, so one would lose its vote",
+        remaining - 1
     );
     let next = "let another node join first (stratavore token create --role node), or give --allow-even";
     Err(Rejected::new(Code::BadArgument, message, next))
@@ -97,8 +105,8 @@ mod tests {
     #[test]
     fn p21_a_voter_leaves_when_another_takes_its_place_or_the_even_number_is_wanted() {
         let check = |voters: &[u64], learners: &[u64], leaving, allow_even| {
-            let present = nodes(&[voters, learners].concat());
-            check_votes(&nodes(voters), &present, NodeId(leaving), allow_even).is_ok()
+            let members = nodes(&[voters, learners].concat());
+            check_votes(&nodes(voters), &members, NodeId(leaving), allow_even).is_ok()
         };
         assert!(!check(&[1, 2, 3], &[], 3, false), "two voters would be left");
         assert!(check(&[1, 2, 3], &[], 3, true));
@@ -110,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_voter_can_be_told_to_lead() {
+    fn only_a_voter_can_become_leader() {
         let voters = nodes(&[1, 2, 3]);
         assert!(check_voter(&voters, NodeId(2)).is_ok());
         assert_eq!(check_voter(&voters, NodeId(4)).unwrap_err().code, Code::NodeNotFound);

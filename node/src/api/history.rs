@@ -1,4 +1,5 @@
-//! `HistoryService`: the health of Postgres and RabbitMQ, and queries of the history.
+//! `HistoryService`: searches past events, and checks the health of the optional servers that receive them. The leader copies events into
+//! Postgres (the projection) and publishes them to RabbitMQ (the relay). Events that have not arrived there yet are the backlog.
 
 use std::time::Duration;
 
@@ -24,18 +25,18 @@ use crate::history::query::{Found, Query, fitting};
 /// Components that can be checked.
 const COMPONENTS: [&str; 3] = ["api", "database", "messaging"];
 
-/// Events per page: the default, and the maximum.
+/// The default number of events in a page.
 const PAGE: usize = 100;
-/// See [`PAGE`].
+/// The most events in a page.
 const PAGE_MAX: usize = 1_000;
 
-/// The leader's check takes one connection to each server, with their time limits.
-const LEADER_WITHIN: Duration = Duration::from_secs(20);
+/// The time limit for the leader's health check, which connects to Postgres and RabbitMQ and may wait for both to time out.
+const LEADER_CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Postgres can answer without a quorum, so one is not waited for longer.
-const QUORUM_WITHIN: Duration = Duration::from_secs(3);
+/// How long a search waits for a quorum. After that it uses Postgres alone, and may miss the newest events.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A page as callers get it.
+/// A page of search results, with the cursors of the neighbouring pages.
 pub(super) struct EventPage {
     pub(super) found: Vec<Found>,
     pub(super) next: Option<EventId>,
@@ -49,8 +50,8 @@ impl Api {
         _: Authorized<Read>,
         request: CheckHealthRequest,
     ) -> Result<CheckHealthResponse, ApiError> {
-        if let Some(mut answer) = self.asked_of_leader(&request).await {
-            answer.components.iter_mut().for_each(|part| self.compare_settings(part));
+        if let Some(mut answer) = self.check_health_on_leader(&request).await {
+            answer.components.iter_mut().for_each(|component| self.compare_settings(component));
             return Ok(answer);
         }
         let wanted = request.components;
@@ -66,9 +67,9 @@ impl Api {
             components.push(match name {
                 "api" => self.check_api().await,
                 "database" => {
-                    let held = self.history.shared.now().projector;
-                    let finding = held_by(self.history.check_database().await, held);
-                    shown(name, finding, self.projection())
+                    let blocker = self.history.shared.now().projector;
+                    let finding = with_blocker(self.history.check_database().await, blocker);
+                    component_health(name, finding, self.projection_details())
                 }
                 _ => self.check_messaging().await,
             });
@@ -118,7 +119,7 @@ impl Api {
         who: Authorized<Administer>,
         request: RebuildHistoryRequest,
     ) -> Result<RebuildHistoryResponse, ApiError> {
-        let caught_up = async { self.confirmed().await.is_ok() };
+        let caught_up = async { self.confirm_read().await.is_ok() };
         Box::pin(self.history.rebuild(&self.raft, request.take_over, caught_up))
             .await
             .map_err(unavailable)?;
@@ -133,7 +134,7 @@ impl Api {
     ) -> Result<DropHistoryResponse, ApiError> {
         let request_id = request.request_id;
         let end = self.history.wanted() == Destination::Nowhere;
-        let show = |state: &State, reply: &Reply| {
+        let respond = |state: &State, reply: &Reply| {
             let history = state.history();
             let response = DropHistoryResponse {
                 upto: history.and_then(|history| history.dropped).map(id::event_id),
@@ -142,28 +143,29 @@ impl Api {
             };
             (*reply == Reply::Done).then_some(response)
         };
-        self.mutate(&who, &request_id, Ok(Command::DropHistory(DropHistory { end })), show).await
+        self.mutate(&who, &request_id, Ok(Command::DropHistory(DropHistory { end })), respond).await
     }
 }
 
 impl Api {
-    /// A page of events. A project or runner that is known nowhere is an error, and not an empty page.
+    /// Searches for a page of events. An unknown project or runner gives an error instead of an empty page.
     pub(super) async fn search_history(&self, mut query: Query) -> Result<EventPage, ApiError> {
         let is_current = match self.history.is_projected() {
-            true => matches!(tokio::time::timeout(QUORUM_WITHIN, self.confirmed()).await, Ok(Ok(()))),
-            false => self.confirmed().await.map(|()| true)?,
+            true => matches!(tokio::time::timeout(QUORUM_TIMEOUT, self.confirm_read()).await, Ok(Ok(()))),
+            false => self.confirm_read().await.map(|()| true)?,
         };
         if !query.runner.is_empty() {
-            query.runner = self.past_runner(&query.runner).await?;
+            query.runner = self.resolve_past_runner(&query.runner).await?;
         }
         let page = self.history.search(&self.raft, &query, is_current).await.map_err(unavailable)?;
         let Query { project, backwards, .. } = query;
         let exists = |state: &State| project.parse().is_ok_and(|name| state.project(&name).is_some());
         if page.found.is_empty() && page.stopped.is_none() && !project.is_empty() && !self.raft.read(exists) {
             let message = format!("there is no project \"{project:.80}\"");
-            let ever = Query { project, limit: 1, ..Query::default() };
-            let ever = self.history.search(&self.raft, &ever, is_current).await.map_err(unavailable)?;
-            if ever.found.is_empty() && ever.stopped.is_none() {
+            let any_event = Query { project, limit: 1, ..Query::default() };
+            let any_event =
+                self.history.search(&self.raft, &any_event, is_current).await.map_err(unavailable)?;
+            if any_event.found.is_empty() && any_event.stopped.is_none() {
                 return Err(Rejected::new(
                     Code::ProjectNotFound,
                     message,
@@ -178,8 +180,8 @@ impl Api {
         Ok(EventPage { found: page.found, next, previous, note: note.to_owned() })
     }
 
-    /// The id of a runner that the state may have forgotten.
-    async fn past_runner(&self, text: &str) -> Result<String, ApiError> {
+    /// Resolves a runner's name or id, also if the runner is so old that only the history still knows it.
+    async fn resolve_past_runner(&self, text: &str) -> Result<String, ApiError> {
         let unknown = match self.raft.read(|state| resolve_runner(state, text).map(|runner| runner.id)) {
             Err(unknown) if unknown.code == Code::RunnerNotFound => unknown,
             known => return Ok(known?.to_string()),
@@ -199,46 +201,57 @@ impl Api {
         }
     }
 
-    /// A setting that is off at the leader and on here is a mistake in one of their files.
-    fn compare_settings(&self, part: &mut ComponentHealth) {
-        let is_on =
-            if part.name == "database" { self.history.is_projected() } else { self.history.is_relayed() };
-        if is_on && part.health() == Health::Off {
-            part.set_health(Health::Bad);
-            part.message =
-                format!("node {} has the section {}, and the leader does not", self.node, part.name);
+    /// Marks a component as unhealthy if this node has it configured and the leader does not, since one of their configuration files must
+    /// be wrong.
+    fn compare_settings(&self, component: &mut ComponentHealth) {
+        let is_configured = if component.name == "database" {
+            self.history.is_projected()
+        } else {
+            self.history.is_relayed()
+        };
+        if is_configured && component.health() == Health::Off {
+            component.set_health(Health::Bad);
+            component.message =
+                format!("node {} has the section {}, and the leader does not", self.node, component.name);
             "give every node the same settings; nothing gets there until a node that has them leads"
-                .clone_into(&mut part.next);
+                .clone_into(&mut component.next);
         }
     }
 
-    /// Unrouted messages are not a fault, but they explain why a consumer receives nothing.
+    /// Checks RabbitMQ. Messages that reached no queue are not a fault, but are mentioned, since they explain why a consumer receives
+    /// nothing.
     async fn check_messaging(&self) -> ComponentHealth {
         let now = self.history.shared.now();
-        let held = now.relay.clone().or_else(|| now.full_queue());
-        let mut part = shown("messaging", held_by(self.history.check_messaging().await, held), self.relay());
-        if let (Health::Well, Some((count, key))) = (part.health(), now.unrouted) {
-            part.message
+        let blocker = now.relay.clone().or_else(|| now.full_queue());
+        let mut component = component_health(
+            "messaging",
+            with_blocker(self.history.check_messaging().await, blocker),
+            self.relay_details(),
+        );
+        if let (Health::Well, Some((count, key))) = (component.health(), now.unrouted) {
+            component
+                .message
                 .push_str(&format!("; no queue was bound for {count} messages, the last with the key {key}"));
-            part.next = "if you want them, bind a queue to the exchange (the key # takes all); \
+            component.next = "if you want them, bind a queue to the exchange (the key # takes all); \
                 `stratavore history replay --queue NAME` sends it what it has missed"
                 .to_owned();
         }
-        part
+        component
     }
 
-    /// The leader does the work, so its check counts; when it cannot be asked, this node's own does.
-    async fn asked_of_leader(&self, request: &CheckHealthRequest) -> Option<CheckHealthResponse> {
+    /// Forwards a health check to the leader, since only the leader writes to Postgres and RabbitMQ. Returns `None` if this node is the
+    /// leader or cannot reach it; this node then checks for itself.
+    async fn check_health_on_leader(&self, request: &CheckHealthRequest) -> Option<CheckHealthResponse> {
         let leader = self.raft.metrics().leader.filter(|leader| *leader != self.node)?;
-        tokio::time::timeout(LEADER_WITHIN, Box::pin(self.channels.health(leader, request.clone())))
+        tokio::time::timeout(LEADER_CHECK_TIMEOUT, Box::pin(self.channels.health(leader, request.clone())))
             .await
             .ok()?
     }
 
-    /// This node answers; whether it can also confirm a read says whether there is a quorum.
+    /// Checks whether the cluster has a quorum, by confirming a read.
     async fn check_api(&self) -> ComponentHealth {
         let began = std::time::Instant::now();
-        let finding = match self.confirmed().await {
+        let finding = match self.confirm_read().await {
             Ok(()) => Finding::Well("a quorum confirms reads".to_owned()),
             Err(error) => Finding::Bad(HistoryError::new(
                 format!("reads are not confirmed: {error}"),
@@ -246,10 +259,10 @@ impl Api {
             )),
         };
         let took = format!("{:.1} ms", began.elapsed().as_secs_f64() * 1000.0);
-        shown("api", finding, vec![detail("node", self.node), detail("confirmed_in", took)])
+        component_health("api", finding, vec![detail("node", self.node), detail("confirmed_in", took)])
     }
 
-    fn projection(&self) -> Vec<HealthDetail> {
+    fn projection_details(&self) -> Vec<HealthDetail> {
         let now = self.history.shared.now();
         let mut details = self.leader_detail(now.leads);
         let backlog = self.raft.read(State::backlog);
@@ -258,7 +271,7 @@ impl Api {
         details
     }
 
-    fn relay(&self) -> Vec<HealthDetail> {
+    fn relay_details(&self) -> Vec<HealthDetail> {
         let now = self.history.shared.now();
         let mut details = self.leader_detail(now.leads);
         if now.leads {
@@ -298,15 +311,15 @@ fn detail(name: &str, value: impl ToString) -> HealthDetail {
     HealthDetail { name: name.to_owned(), value: value.to_string() }
 }
 
-/// A problem that blocks the leader's loop counts even when the server can be reached.
-fn held_by(finding: Finding, held: Option<HistoryError>) -> Finding {
-    match (finding, held) {
+/// Turns a healthy finding into a bad one if the server is reachable but the leader's loop is stuck on `blocker`.
+fn with_blocker(finding: Finding, blocker: Option<HistoryError>) -> Finding {
+    match (finding, blocker) {
         (Finding::Well(_), Some(problem)) => Finding::Bad(problem),
         (finding, _) => finding,
     }
 }
 
-fn shown(name: &str, finding: Finding, details: Vec<HealthDetail>) -> ComponentHealth {
+fn component_health(name: &str, finding: Finding, details: Vec<HealthDetail>) -> ComponentHealth {
     let (health, message, next) = match finding {
         Finding::Off(message) => {
             return ComponentHealth {
@@ -322,7 +335,7 @@ fn shown(name: &str, finding: Finding, details: Vec<HealthDetail>) -> ComponentH
     ComponentHealth { name: name.to_owned(), health: health as i32, message, next, details }
 }
 
-/// The page size, given the requested number of events.
+/// Returns the page size for a requested number of events, where 0 means the default.
 pub(super) fn page_size(wanted: u32) -> usize {
     match wanted as usize {
         0 => PAGE,

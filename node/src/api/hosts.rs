@@ -1,4 +1,5 @@
-//! `HostService`.
+//! `HostService`: lists hosts, and changes their labels, resources and availability. A host's gateway is the node to which it is
+//! connected. Its lease is the time for which it still counts as present without further contact, which only the leader tracks.
 
 use std::time::Duration;
 
@@ -18,10 +19,10 @@ use crate::api::error::ApiError;
 use crate::convert::{command, constraints, host, id};
 
 impl Api {
-    /// A host with what only its gateway and the leader know: its connection, and its lease. For another gateway's host the state has to
-    /// be enough; `lease_ms_left` is what the leader reported, when that is another node.
+    /// Converts a host for a response, and adds its connection and lease. If another node is its gateway, it counts as connected when the
+    /// state says that it is ready. `lease_ms_left` is the leader's report, for use when this node is not the leader.
     pub(super) fn host(&self, record: &HostRecord, state: &State, lease_ms_left: Option<i64>) -> Host {
-        // P13: the lease of a cluster's only host never ends.
+        // The lease of a cluster's only host never expires (rule P13 in docs/protocol.md).
         let bounded = record.lease.bound != LeaseBound::Unbounded && record.state == HostState::Ready;
         let left = record.host_epoch.and_then(|epoch| self.renewals.age(record.id, epoch)).map(|age| {
             let left = Duration::from_millis(record.lease.ttl_ms).saturating_sub(age);
@@ -33,7 +34,7 @@ impl Api {
         host::to_proto(record, state, left.or(lease_ms_left).filter(|_| bounded), connected)
     }
 
-    fn shown_host(&self, state: &State, reply: &Reply) -> Option<Host> {
+    fn host_from_reply(&self, state: &State, reply: &Reply) -> Option<Host> {
         let Reply::Host(id) = reply else { return None };
         state.host(*id).map(|record| self.host(record, state, None))
     }
@@ -45,12 +46,13 @@ impl Api {
         _: Authorized<Read>,
         request: ListHostsRequest,
     ) -> Result<ListHostsResponse, ApiError> {
-        let (info, survey) = tokio::join!(self.fresh(request.read), self.survey_leader());
+        let (info, survey) = tokio::join!(self.prepare_read(request.read), self.survey_leader());
         let info = info?;
         let (hosts, shared) = self.raft.read(|state| {
-            let listed = |record: &&HostRecord| request.include_removed || record.state != HostState::Removed;
-            let shown = |record: &HostRecord| self.host(record, state, survey.lease_ms_left(record.id));
-            (state.hosts().filter(listed).map(shown).collect(), constraints::shared(state))
+            let is_included =
+                |record: &&HostRecord| request.include_removed || record.state != HostState::Removed;
+            let to_response = |record: &HostRecord| self.host(record, state, survey.lease_ms_left(record.id));
+            (state.hosts().filter(is_included).map(to_response).collect(), constraints::shared(state))
         });
         Ok(ListHostsResponse { hosts, shared, info: Some(info) })
     }
@@ -61,10 +63,10 @@ impl Api {
         mut request: SetHostCordonRequest,
     ) -> Result<SetHostCordonResponse, ApiError> {
         let request_id = std::mem::take(&mut request.request_id);
-        let show = |state: &State, reply: &Reply| {
-            self.shown_host(state, reply).map(|host| SetHostCordonResponse { host: Some(host) })
+        let respond = |state: &State, reply: &Reply| {
+            self.host_from_reply(state, reply).map(|host| SetHostCordonResponse { host: Some(host) })
         };
-        self.mutate(&who, &request_id, Ok(command::cordon(request)), show).await
+        self.mutate(&who, &request_id, Ok(command::cordon(request)), respond).await
     }
 
     pub(crate) async fn label_host(
@@ -73,10 +75,10 @@ impl Api {
         mut request: LabelHostRequest,
     ) -> Result<LabelHostResponse, ApiError> {
         let request_id = std::mem::take(&mut request.request_id);
-        let show = |state: &State, reply: &Reply| {
-            self.shown_host(state, reply).map(|host| LabelHostResponse { host: Some(host) })
+        let respond = |state: &State, reply: &Reply| {
+            self.host_from_reply(state, reply).map(|host| LabelHostResponse { host: Some(host) })
         };
-        self.mutate(&who, &request_id, Ok(command::label(request)), show).await
+        self.mutate(&who, &request_id, Ok(command::label(request)), respond).await
     }
 
     pub(crate) async fn taint_host(
@@ -84,10 +86,10 @@ impl Api {
         who: Authorized<Maintain>,
         TaintHostRequest { request_id, host, add, remove }: TaintHostRequest,
     ) -> Result<TaintHostResponse, ApiError> {
-        let show = |state: &State, reply: &Reply| {
-            self.shown_host(state, reply).map(|host| TaintHostResponse { host: Some(host) })
+        let respond = |state: &State, reply: &Reply| {
+            self.host_from_reply(state, reply).map(|host| TaintHostResponse { host: Some(host) })
         };
-        self.mutate(&who, &request_id, Ok(Command::TaintHost(TaintHost { host, add, remove })), show).await
+        self.mutate(&who, &request_id, Ok(Command::TaintHost(TaintHost { host, add, remove })), respond).await
     }
 
     pub(crate) async fn set_resources(
@@ -95,13 +97,14 @@ impl Api {
         who: Authorized<Maintain>,
         SetResourcesRequest { request_id, host, amounts }: SetResourcesRequest,
     ) -> Result<SetResourcesResponse, ApiError> {
-        let show = |state: &State, reply: &Reply| {
+        let respond = |state: &State, reply: &Reply| {
             Some(SetResourcesResponse {
-                host: self.shown_host(state, reply),
+                host: self.host_from_reply(state, reply),
                 shared: constraints::shared(state),
             })
         };
-        self.mutate(&who, &request_id, Ok(Command::SetResources(SetResources { host, amounts })), show).await
+        self.mutate(&who, &request_id, Ok(Command::SetResources(SetResources { host, amounts })), respond)
+            .await
     }
 
     pub(crate) async fn remove_host(
@@ -110,10 +113,10 @@ impl Api {
         mut request: RemoveHostRequest,
     ) -> Result<RemoveHostResponse, ApiError> {
         let request_id = std::mem::take(&mut request.request_id);
-        let show = |state: &State, reply: &Reply| {
-            self.shown_host(state, reply).map(|host| RemoveHostResponse { host: Some(host) })
+        let respond = |state: &State, reply: &Reply| {
+            self.host_from_reply(state, reply).map(|host| RemoveHostResponse { host: Some(host) })
         };
-        self.mutate(&who, &request_id, Ok(command::remove_host(request)), show).await
+        self.mutate(&who, &request_id, Ok(command::remove_host(request)), respond).await
     }
 
     pub(crate) async fn drain_host(
@@ -121,10 +124,10 @@ impl Api {
         who: Authorized<Maintain>,
         DrainHostRequest { request_id, host }: DrainHostRequest,
     ) -> Result<DrainHostResponse, ApiError> {
-        let show = |state: &State, reply: &Reply| {
-            self.shown_host(state, reply).map(|host| DrainHostResponse { host: Some(host) })
+        let respond = |state: &State, reply: &Reply| {
+            self.host_from_reply(state, reply).map(|host| DrainHostResponse { host: Some(host) })
         };
-        self.mutate(&who, &request_id, Ok(Command::DrainHost(DrainHost { host })), show).await
+        self.mutate(&who, &request_id, Ok(Command::DrainHost(DrainHost { host })), respond).await
     }
 
     pub(crate) async fn declare_host_dead(
@@ -132,11 +135,11 @@ impl Api {
         who: Authorized<Maintain>,
         DeclareHostDeadRequest { request_id, host, seen }: DeclareHostDeadRequest,
     ) -> Result<DeclareHostDeadResponse, ApiError> {
-        let show = |state: &State, reply: &Reply| {
-            self.shown_host(state, reply).map(|host| DeclareHostDeadResponse { host: Some(host) })
+        let respond = |state: &State, reply: &Reply| {
+            self.host_from_reply(state, reply).map(|host| DeclareHostDeadResponse { host: Some(host) })
         };
         let seen = seen.map(id::epoch_of);
         let command = Command::DeclareHostDead(DeclareHostDead { host, seen });
-        self.mutate(&who, &request_id, Ok(command), show).await
+        self.mutate(&who, &request_id, Ok(command), respond).await
     }
 }

@@ -1,4 +1,5 @@
-//! `InboxService`. Questions are part of a conversation, so they are not for viewers.
+//! `InboxService`: the questions that sessions ask people, such as for permission to run a command, and the policies that answer them
+//! automatically. Questions are part of a conversation, so the viewer role may not see them.
 
 use std::time::Duration;
 
@@ -13,18 +14,18 @@ use uuid::Uuid;
 
 use crate::api::caller::{Authorized, Operate};
 use crate::api::error::ApiError;
-use crate::api::{Answers, Api};
+use crate::api::{Api, ResponseStream};
 use crate::convert::{id, inbox};
 use crate::link::relay::RelayError;
 use crate::peer::terminal::HostRoute;
 use crate::server::tasks::TaskKind;
 use crate::sessions::questions::changed;
 
-/// Questions of one answer, which has to fit a message.
+/// The most questions in one response, so that it stays below the size limit of a message.
 const LISTED_MAX: usize = 500;
 const HOST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Which questions a caller sees.
+/// Selects the questions that a caller has asked for and may see.
 struct Filter {
     who: Authorized<Operate>,
     project: Option<ProjectName>,
@@ -43,18 +44,18 @@ impl Filter {
         Ok(Self { who, project, session: session.map(|session| session.id) })
     }
 
-    /// Also returns how many are left out.
+    /// Returns the pending questions, with `all` also the closed ones, and the number that did not fit the response.
     fn list(&self, state: &State, all: bool) -> (Vec<v1::Question>, u32) {
-        let fits = |row: &&QuestionRecord| {
+        let is_selected = |row: &&QuestionRecord| {
             self.project.as_ref().is_none_or(|project| *project == row.project)
                 && self.session.is_none_or(|session| session == row.session)
                 && self.who.may(state, Some(&row.project))
         };
-        let mut rows: Vec<_> = state.pending_questions().filter(fits).collect();
+        let mut rows: Vec<_> = state.pending_questions().filter(is_selected).collect();
         rows.sort_by_key(|row| row.asked_at);
         if all {
             let mut closed: Vec<_> =
-                state.questions().filter(|row| row.closed.is_some()).filter(fits).collect();
+                state.questions().filter(|row| row.closed.is_some()).filter(is_selected).collect();
             closed.sort_by_key(|row| std::cmp::Reverse(row.asked_at));
             rows.extend(closed);
         }
@@ -65,7 +66,7 @@ impl Filter {
     }
 }
 
-/// Keeps text that is too long anyway out of the log.
+/// Refuses overlong text before it is proposed, so that it does not take space in the Raft log.
 fn check_length(field: &str, text: &str) -> Result<(), Rejected> {
     if text.len() <= QUESTION_BYTES_MAX {
         return Ok(());
@@ -80,7 +81,7 @@ impl Api {
         who: Authorized<Operate>,
         request: v1::ListQuestionsRequest,
     ) -> Result<v1::ListQuestionsResponse, ApiError> {
-        self.fresh(None).await?;
+        self.prepare_read(None).await?;
         self.raft.read(|state| {
             let (questions, more) =
                 Filter::new(state, who, &request.project, &request.session)?.list(state, request.all);
@@ -92,21 +93,21 @@ impl Api {
         &self,
         who: Authorized<Operate>,
         request: v1::WatchQuestionsRequest,
-    ) -> Result<Answers<v1::WatchQuestionsResponse>, ApiError> {
-        self.fresh(None).await?;
+    ) -> Result<ResponseStream<v1::WatchQuestionsResponse>, ApiError> {
+        self.prepare_read(None).await?;
         let filter = self.raft.read(|state| Filter::new(state, who, &request.project, &request.session))?;
-        // Each message replaces the last, so a slow reader needs no queue.
+        // Each message holds the whole list and replaces the previous one, so a slow reader needs no queue.
         let (out, stream) = mpsc::channel(1);
         let (raft, mut changes) = (self.raft.clone(), self.raft.changes());
-        self.fill(TaskKind::Subscription, out.clone(), async move {
-            let mut shown = None;
-            while let Ok(room) = out.reserve().await {
+        self.spawn_stream_task(TaskKind::Subscription, out.clone(), async move {
+            let mut last_sent = None;
+            while let Ok(permit) = out.reserve().await {
                 let (questions, more) = raft.read(|state| filter.list(state, false));
                 let states: Vec<_> = questions.iter().map(|it| (it.id.clone(), it.state == "open")).collect();
-                let now = Some((states, more));
-                if shown != now {
-                    shown = now;
-                    room.send(Ok(v1::WatchQuestionsResponse { questions, more }));
+                let current = Some((states, more));
+                if last_sent != current {
+                    last_sent = current;
+                    permit.send(Ok(v1::WatchQuestionsResponse { questions, more }));
                 }
                 if !changed(&mut changes).await {
                     return;
@@ -121,17 +122,19 @@ impl Api {
         who: Authorized<Operate>,
         request: v1::GetQuestionRequest,
     ) -> Result<v1::GetQuestionResponse, ApiError> {
-        self.fresh(None).await?;
+        self.prepare_read(None).await?;
         let row = self.raft.read(|state| {
             let row = resolve(state, &request.question)?;
             who.require(state, Some(&row.project)).map(|()| row.clone())
         })?;
         let fetched = match row.closed {
             Some(_) => Err("its host keeps a question only while it waits".to_owned()),
-            None => match tokio::time::timeout(HOST_TIMEOUT, Box::pin(self.fetch(&who, &row))).await {
-                Ok(fetched) => fetched.map_err(|error| error.to_string()),
-                Err(_) => Err("its host does not answer".to_owned()),
-            },
+            None => {
+                match tokio::time::timeout(HOST_TIMEOUT, Box::pin(self.fetch_from_host(&who, &row))).await {
+                    Ok(fetched) => fetched.map_err(|error| error.to_string()),
+                    Err(_) => Err("its host does not answer".to_owned()),
+                }
+            }
         };
         let (full_text, input_json, problem) = match fetched {
             Ok(reply) => (visible(&reply.text), reply.input_json, String::new()),
@@ -140,19 +143,22 @@ impl Api {
         Ok(v1::GetQuestionResponse { question: Some(inbox::question(&row)), full_text, input_json, problem })
     }
 
-    async fn fetch(
+    /// Fetches the full text of a question from its host, since the state holds only the beginning of a long one.
+    async fn fetch_from_host(
         &self,
         who: &Authorized<Operate>,
         row: &QuestionRecord,
     ) -> Result<v1::QuestionReply, ApiError> {
-        let way = self
+        let route = self
             .raft
             .read(|state| HostRoute::to(state.host(row.host)?, self.node, &self.hub, &self.channels));
-        let away = || ApiError::HostUnavailable { message: "its host is not connected to any node".into() };
+        let not_connected =
+            || ApiError::HostUnavailable { message: "its host is not connected to any node".into() };
         let stream = stream_header::Request::Question(v1::QuestionStream { id: row.id.clone() });
-        let (up, down) = way.ok_or_else(away)?.0.open(row.host, who.actor(), stream).await?;
-        up.finish();
-        match down.one().await? {
+        let (sender, receiver) =
+            route.ok_or_else(not_connected)?.0.open(row.host, who.actor(), stream).await?;
+        sender.finish();
+        match receiver.one().await? {
             host_stream_reply::Reply::Question(reply) => Ok(reply),
             _ => Err(RelayError::Confused.into()),
         }
@@ -167,17 +173,17 @@ impl Api {
         [("text", &text), ("choice", &choice), ("through", &through)]
             .into_iter()
             .try_for_each(|(field, text)| check_length(field, text))?;
-        // A whole id needs no fresh state to mean the right question.
+        // A known full id is unambiguous even in an outdated state. For a prefix or an unknown id, catch up first.
         if self.raft.read(|state| state.question(&question).is_none()) {
-            self.fresh(None).await?;
+            self.prepare_read(None).await?;
         }
         let id = self.raft.read(|state| resolve(state, &question).map(|row| row.id.clone()))?;
         let through = if through.is_empty() { "api".into() } else { through };
         let command = Command::AnswerQuestion(AnswerQuestion { id: id.clone(), choice, text, through });
-        let show = |state: &State, _: &_| {
+        let respond = |state: &State, _: &_| {
             Some(v1::AnswerQuestionResponse { question: state.question(&id).map(inbox::question) })
         };
-        self.mutate(&who, &request_id, Ok(command), show).await
+        self.mutate(&who, &request_id, Ok(command), respond).await
     }
 
     pub(crate) async fn add_policy(
@@ -186,7 +192,7 @@ impl Api {
         request: v1::AddPolicyRequest,
     ) -> Result<v1::AddPolicyResponse, ApiError> {
         let v1::AddPolicyRequest { request_id, project, tool, pattern, choice } = request;
-        self.require_named(&who, &project)?;
+        self.require_project_filter(&who, &project)?;
         check_length("tool", &tool).and_then(|()| check_length("pattern", &pattern))?;
         if ![ALLOW, DENY].contains(&choice.as_str()) {
             return Err(
@@ -198,10 +204,10 @@ impl Api {
         let project = id::parse_optional("project", &project)?;
         let command =
             Command::AddPolicy(AddPolicy { id: id.clone(), project, tool, pattern, allows: choice == ALLOW });
-        let show = |state: &State, _: &_| {
+        let respond = |state: &State, _: &_| {
             Some(v1::AddPolicyResponse { policy: state.policy(&id).map(|row| inbox::policy(row, state)) })
         };
-        self.mutate(&who, &request_id, Ok(command), show).await
+        self.mutate(&who, &request_id, Ok(command), respond).await
     }
 
     pub(crate) async fn list_policies(
@@ -209,7 +215,7 @@ impl Api {
         who: Authorized<Operate>,
         request: v1::ListPoliciesRequest,
     ) -> Result<v1::ListPoliciesResponse, ApiError> {
-        self.fresh(None).await?;
+        self.prepare_read(None).await?;
         self.raft.read(|state| {
             let Filter { who, project: wanted, .. } = Filter::new(state, who, &request.project, "")?;
             let is_shown =

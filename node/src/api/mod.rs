@@ -1,5 +1,9 @@
-//! The API, independent of transport: one file per service. Each function takes an authorized caller and a request, and is a few lines:
-//! parse the request, propose or read, build the response. The transports (`grpc`, `web`) identify the caller and carry the messages.
+//! The node's API, independent of the transport, with roughly one file per service. Each function takes an authorized caller and a
+//! request, proposes a command to Raft or reads the state, and builds the response. The transports (`grpc` and `web`) authenticate the
+//! caller and carry the messages.
+//!
+//! A node is quarantined when its state differs from that of the majority. It then refuses calls until it has copied their state (rule
+//! P24 in docs/protocol.md).
 
 mod audit;
 mod backup;
@@ -43,7 +47,7 @@ use stratavore_raft::{Handle, ReadError};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::api::caller::{Authorized, Needs};
+use crate::api::caller::{Authorized, RequiredPermission};
 use crate::api::error::ApiError;
 use crate::convert::id;
 use crate::health::clock::Clock;
@@ -59,27 +63,29 @@ use crate::project_file::ProjectFiles;
 use crate::server::tasks::{TaskKind, Tasks};
 use crate::sessions::Sessions;
 
-/// Longest request: an entry's limit (P23) and its envelope.
+/// The size limit of a request: that of a Raft entry (rule P23), plus the fields around it.
 pub(crate) const REQUEST_BYTES_MAX: usize = 1024 * 1024;
 
-/// Messages that wait for a slow reader of a stream; then the sender waits, and a watcher falls behind and is resynced.
+/// The most messages that are queued for a slow reader of a stream. After that the sender waits; a watch that falls too far behind sends
+/// the full state again.
 const STREAM_QUEUE: usize = 16;
 
-/// How long a mutation is proposed again under its request id, for callers without a deadline of their own: several
-/// elections. A deadline of the caller's ends it earlier, because it drops the call.
+/// How long a change is proposed again under its request id, which is long enough for several elections. A shorter deadline of the caller
+/// ends it earlier, by dropping the call.
 const MUTATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a read waits for a leader: an election takes two seconds.
 const READ_WAIT_LIMIT: Duration = Duration::from_secs(6);
 
-/// Between two attempts of a read.
+/// The pause between two attempts to confirm a read.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// A single node confirms a read immediately; longer means that there is no quorum, and the answer is labelled instead.
+/// How long `status` waits for a quorum to confirm its read. After that it reports that there is no quorum, and marks its response as
+/// stale.
 const STATUS_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A stream of responses; an error is its last item.
-pub(crate) type Answers<T> = ReceiverStream<Result<T, ApiError>>;
+pub(crate) type ResponseStream<T> = ReceiverStream<Result<T, ApiError>>;
 
 /// Everything the services share.
 pub(crate) struct Api {
@@ -89,7 +95,7 @@ pub(crate) struct Api {
     pub(crate) hub: Hub,
     pub(crate) renewals: Renewals,
     pub(crate) tasks: Tasks,
-    /// To the API ports of other nodes.
+    /// Connections to the API ports of the other nodes.
     pub(crate) channels: Channels,
     pub(crate) clock: Clock,
     pub(crate) history: History,
@@ -99,33 +105,34 @@ pub(crate) struct Api {
     pub(crate) overview: page::Overview,
     pub(crate) diff_dir: page::DiffDir,
     pub(crate) issuer: Issuer,
-    /// P24: reads are refused while this node is quarantined.
+    /// Whether this node is quarantined.
     pub(crate) quarantine: Quarantine,
     pub(crate) started: Instant,
     /// Where a backup is written before it is sent.
     pub(crate) data_dir: PathBuf,
-    /// Where browsers without a certificate find the page.
+    /// The URL of the web page for browsers without a certificate, if `web.url` is configured.
     pub(crate) web_origin: Option<String>,
 }
 
 impl Api {
-    /// The time for display. State time does not advance while nothing happens.
+    /// Returns the current time for responses. The state's own time is not enough, since it advances only when an entry is applied.
     fn time(&self, state: &State) -> Millis {
         self.clock.now().max(state.now())
     }
 
-    /// Proposes a caller's request, under its request id, and shows the outcome as of the applied entry.
+    /// Proposes a command for the caller and waits until it is applied. A repeated `request_id` takes effect only once. `respond` then
+    /// builds the response from the state and the command's reply.
     ///
     /// # Errors
-    /// The refusal, or that the proposal was not committed.
-    async fn mutate<P: Needs, T>(
+    /// Fails if the command is rejected or could not be committed.
+    async fn mutate<P: RequiredPermission, T>(
         &self,
         who: &Authorized<P>,
         request_id: &str,
         command: Result<Command, Rejected>,
-        show: impl FnOnce(&State, &Reply) -> Option<T>,
+        respond: impl FnOnce(&State, &Reply) -> Option<T>,
     ) -> Result<T, ApiError> {
-        self.serves()?;
+        self.check_not_quarantined()?;
         let request_id = Some(id::request_id(request_id)?);
         let entry =
             Entry { actor: who.actor().clone(), request_id, at: id::now(), term: None, command: command? };
@@ -133,24 +140,25 @@ impl Api {
             self.check_finalized("this request").await?;
         }
         let reply = self.placer.propose(entry, MUTATION_TIMEOUT).await?.reply.into_result()?;
-        self.raft.read(|state| show(state, &reply)).ok_or_else(|| {
+        self.raft.read(|state| respond(state, &reply)).ok_or_else(|| {
             ApiError::Internal(format!("the reply {reply:?} does not fit the request, or its object is gone"))
         })
     }
 
     /// # Errors
-    /// This node is quarantined (P24).
-    fn serves(&self) -> Result<(), ApiError> {
+    /// Fails if this node is quarantined.
+    fn check_not_quarantined(&self) -> Result<(), ApiError> {
         self.quarantine.check().map_err(|why| ReadError::Unavailable(why).into())
     }
 
-    /// P22: nodes of the first release cannot read a new command, and would apply an old one without its new fields.
+    /// Refuses a feature until the operator has finalized the upgrade from the first release. Nodes of that release cannot read new
+    /// commands, and would ignore new fields of old ones (rule P22). `what` names the feature in the error.
     ///
     /// # Errors
-    /// `not_finalized`.
+    /// Returns `not_finalized` in that case.
     async fn check_finalized(&self, what: &str) -> Result<(), ApiError> {
         let is_finalized = || self.raft.read(|state| state.is_at(REVISED_SINCE));
-        if is_finalized() || self.fresh(None).await.map(|_| is_finalized())? {
+        if is_finalized() || self.prepare_read(None).await.map(|_| is_finalized())? {
             return Ok(());
         }
         let next = "update every node, then run `stratavore cluster finalize`";
@@ -158,39 +166,40 @@ impl Api {
             .into())
     }
 
-    /// Makes the local state fresh enough for a read, and says how fresh that is.
+    /// Waits until the local state includes everything that is committed, unless `read` allows a stale result. Retries during an
+    /// election. Returns how current the state is.
     ///
     /// # Errors
-    /// No quorum confirmed the read.
-    async fn fresh(&self, read: Option<v1::ReadOptions>) -> Result<v1::ReadInfo, ApiError> {
-        self.serves()?;
+    /// Fails if no quorum confirms the read within [`READ_WAIT_LIMIT`].
+    async fn prepare_read(&self, read: Option<v1::ReadOptions>) -> Result<v1::ReadInfo, ApiError> {
+        self.check_not_quarantined()?;
         if read.is_some_and(|read| read.stale) {
-            return Ok(self.stale());
+            return Ok(self.stale_read_info());
         }
-        let give_up = Instant::now() + READ_WAIT_LIMIT;
+        let deadline = Instant::now() + READ_WAIT_LIMIT;
         loop {
-            let seen = self.stale();
+            let seen = self.stale_read_info();
             match self.raft.linearize().await {
                 Ok(applied_index) => return Ok(v1::ReadInfo { applied_index, stale: false, ..seen }),
                 Err(error @ ReadError::Stopped(_)) => return Err(error.into()),
-                Err(error) if Instant::now() >= give_up => return Err(error.into()),
+                Err(error) if Instant::now() >= deadline => return Err(error.into()),
                 Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
             }
         }
     }
 
-    /// Confirms a read, for answers that are never stale.
+    /// Waits until the local state includes everything that is committed, for calls that have no stale mode.
     ///
     /// # Errors
-    /// As [`Self::fresh`], without its waiting.
-    async fn confirmed(&self) -> Result<(), ApiError> {
-        self.serves()?;
+    /// Fails if no quorum confirms the read. Unlike [`Self::prepare_read`], it does not retry.
+    async fn confirm_read(&self) -> Result<(), ApiError> {
+        self.check_not_quarantined()?;
         Ok(self.raft.linearize().await.map(drop)?)
     }
 
-    /// Runs the task that fills a stream, until its reader is gone, or this node stops, or this node is quarantined, which the reader is
-    /// told (P24).
-    fn fill<T: Send + 'static>(
+    /// Spawns `work`, which writes to the response stream `out`. The task ends early if the reader disconnects, the node stops, or the
+    /// node is quarantined; in the last case the reader gets an error.
+    fn spawn_stream_task<T: Send + 'static>(
         &self,
         kind: TaskKind,
         out: mpsc::Sender<Result<T, ApiError>>,
@@ -209,9 +218,10 @@ impl Api {
         });
     }
 
-    /// How fresh the local state is. The incarnation is read first: `declare-dead` attests the state that was seen, and a recovery in
-    /// between must not widen that.
-    fn stale(&self) -> v1::ReadInfo {
+    /// Describes the local state without confirming it. The incarnation, a number that each restore or forced recovery raises, is read
+    /// before the index. `declare-dead` sends both back to say which state the operator saw, and a recovery between the two reads must
+    /// not make that state look newer.
+    fn stale_read_info(&self) -> v1::ReadInfo {
         let incarnation = self.raft.read(State::incarnation);
         v1::ReadInfo { applied_index: *self.raft.applied().borrow(), stale: true, incarnation }
     }

@@ -1,4 +1,5 @@
-//! `NotifyService`.
+//! `NotifyService`: adds, lists, removes and tests notification channels. A channel is one person's destination for notifications, such
+//! as a Telegram chat or an e-mail address.
 
 use stratavore_model::channel::{self, ChannelRecord, Failure, Priority};
 use stratavore_model::command::{AddChannel, RemoveChannel};
@@ -7,7 +8,7 @@ use stratavore_model::{Actor, Code, Command, Rejected, SecretBytes, State, UserN
 use stratavore_proto::v1;
 
 use crate::api::Api;
-use crate::api::caller::{Authorized, Know, Operate};
+use crate::api::caller::{AnyUser, Authorized, Operate};
 use crate::api::error::ApiError;
 use crate::convert::id;
 use crate::notify::message::Message;
@@ -16,7 +17,7 @@ use crate::notify::{self, ticket};
 
 const TEST_BYTES_MAX: usize = 2000;
 
-fn person<P>(who: &Authorized<P>) -> Result<&UserName, ApiError> {
+fn user_name<P>(who: &Authorized<P>) -> Result<&UserName, ApiError> {
     match who.actor() {
         Actor::User(name) => Ok(name),
         other => Err(ApiError::Denied(format!("{other} is no person, and has no channels"))),
@@ -24,52 +25,52 @@ fn person<P>(who: &Authorized<P>) -> Result<&UserName, ApiError> {
 }
 
 impl Api {
-    fn shown_channel(&self, state: &State, row: &ChannelRecord) -> v1::NotifyChannel {
-        let (wants, progress) = (&row.preferences, &row.progress);
+    fn channel_to_proto(&self, state: &State, row: &ChannelRecord) -> v1::NotifyChannel {
+        let (preferences, progress) = (&row.preferences, &row.progress);
         let time = |minute: u32| format!("{:02}:{:02}", minute / 60, minute % 60);
-        let parts = |failure: &Option<Failure>| {
+        let reason_and_time = |failure: &Option<Failure>| {
             failure
                 .as_ref()
                 .map(|failure| (failure.why.clone(), id::millis(failure.since)))
                 .unwrap_or_default()
         };
-        let (failure, failing_since_unix_ms) = parts(&progress.failure);
-        let (answers_failure, answers_failing_since_unix_ms) = parts(&progress.answers_failure);
-        let word = if !Roles::of(state, &Actor::User(row.owner.clone())).has_in_any_project(UserRole::Viewer)
-        {
-            "suspended"
-        } else if !(failure.is_empty() && answers_failure.is_empty()) {
-            "failing"
-        } else if notify::is_quiet(wants, self.time(state)) {
-            "quiet"
-        } else {
-            "ok"
-        };
+        let (failure, failing_since_unix_ms) = reason_and_time(&progress.failure);
+        let (answers_failure, answers_failing_since_unix_ms) = reason_and_time(&progress.answers_failure);
+        let status =
+            if !Roles::of(state, &Actor::User(row.owner.clone())).has_in_any_project(UserRole::Viewer) {
+                "suspended"
+            } else if !(failure.is_empty() && answers_failure.is_empty()) {
+                "failing"
+            } else if notify::is_quiet(preferences, self.time(state)) {
+                "quiet"
+            } else {
+                "ok"
+            };
         v1::NotifyChannel {
             name: row.name.clone(),
             owner: row.owner.to_string(),
             service: row.destination.service.as_str().into(),
             destination: row.destination.shown.clone(),
-            events: wants.events.clone(),
-            projects: wants.projects.iter().map(ToString::to_string).collect(),
-            everybody: wants.everybody,
-            text: wants.text.as_str().into(),
-            min_priority: wants.min_priority.as_str().into(),
-            quiet_hours: wants
+            events: preferences.events.clone(),
+            projects: preferences.projects.iter().map(ToString::to_string).collect(),
+            everybody: preferences.everybody,
+            text: preferences.text.as_str().into(),
+            min_priority: preferences.min_priority.as_str().into(),
+            quiet_hours: preferences
                 .quiet
                 .map(|hours| format!("{}-{}", time(hours.from), time(hours.until)))
                 .unwrap_or_default(),
-            wake_priority: wants.wake_priority.as_str().into(),
-            time_zone: wants.time_zone.clone(),
-            remind_after_ms: wants.remind_after_ms,
-            buttons_ms: wants.buttons_ms,
+            wake_priority: preferences.wake_priority.as_str().into(),
+            time_zone: preferences.time_zone.clone(),
+            remind_after_ms: preferences.remind_after_ms,
+            buttons_ms: preferences.buttons_ms,
             delivered: progress.delivered,
             delivered_at_unix_ms: id::millis_or_zero(progress.delivered_at),
             failure,
             failing_since_unix_ms,
             answers_failure,
             answers_failing_since_unix_ms,
-            state: word.into(),
+            state: status.into(),
         }
     }
 
@@ -81,10 +82,11 @@ impl Api {
         for project in request.projects.iter().filter_map(|name| name.parse().ok()).take(settings::LIST_MAX) {
             self.raft.read(|state| who.roles(state).require(UserRole::Viewer, Some(&project)))?;
         }
-        let owner = person(&who)?;
+        let owner = user_name(&who)?;
         let Settings { name, destination, preferences, notes } =
             Settings::of(&request, self.notifier.web_url.is_some())?;
-        // A channel answers as its owner, and would keep doing so after the device or token is removed.
+        // The buttons in a channel's messages answer questions as its owner. A stolen device or token could otherwise add a channel, and
+        // keep that ability after it is revoked.
         if self.raft.read(|state| state.key(&who.spki()).is_some_and(|key| key.bearer.is_some())) {
             let next = "use `stratavore notify add` on a machine where you are logged in";
             return Err(
@@ -101,21 +103,21 @@ impl Api {
             secret_key: SecretBytes::new(key.into()),
             replace: request.replace,
         }));
-        let show = |state: &State, _: &_| {
-            let channel = state.channel_named(owner, &name).map(|row| self.shown_channel(state, row));
+        let respond = |state: &State, _: &_| {
+            let channel = state.channel_named(owner, &name).map(|row| self.channel_to_proto(state, row));
             Some(v1::AddChannelResponse { channel, notes })
         };
-        self.mutate(&who, &request.request_id, Ok(command), show).await
+        self.mutate(&who, &request.request_id, Ok(command), respond).await
     }
 
-    /// Open to everybody: a person who has lost their roles still sees and removes their own channels.
+    /// Needs no role, so that a person who has lost their roles can still see their own channels and remove them.
     pub(crate) async fn list_channels(
         &self,
-        who: Authorized<Know>,
+        who: Authorized<AnyUser>,
         request: v1::ListChannelsRequest,
     ) -> Result<v1::ListChannelsResponse, ApiError> {
-        self.fresh(None).await?;
-        let owner = person(&who)?;
+        self.prepare_read(None).await?;
+        let owner = user_name(&who)?;
         self.raft.read(|state| {
             if request.all {
                 who.roles(state).require(UserRole::Admin, None)?;
@@ -124,19 +126,19 @@ impl Api {
                 state.channels().filter(|row| request.all || row.owner == *owner).collect();
             rows.sort_by_key(|row| (&row.owner, &row.name));
             Ok(v1::ListChannelsResponse {
-                channels: rows.iter().map(|row| self.shown_channel(state, row)).collect(),
+                channels: rows.iter().map(|row| self.channel_to_proto(state, row)).collect(),
             })
         })
     }
 
     pub(crate) async fn remove_channel(
         &self,
-        who: Authorized<Know>,
+        who: Authorized<AnyUser>,
         request: v1::RemoveChannelRequest,
     ) -> Result<v1::RemoveChannelResponse, ApiError> {
         let owner = match id::parse_optional("owner", &request.owner)? {
             Some(owner) => owner,
-            None => person(&who)?.clone(),
+            None => user_name(&who)?.clone(),
         };
         let command = Command::RemoveChannel(RemoveChannel { owner, name: request.name });
         self.mutate(&who, &request.request_id, Ok(command), |_, _| Some(v1::RemoveChannelResponse {})).await
@@ -152,8 +154,8 @@ impl Api {
             return Err(Rejected::bad_argument("message", message, "shorten it").into());
         }
         let priority = settings::priority("priority", &request.priority, Priority::Default)?;
-        self.fresh(None).await?;
-        let owner = person(&who)?;
+        self.prepare_read(None).await?;
+        let owner = user_name(&who)?;
         let row = self.raft.read(|state| channel::known(state, owner, &request.name).cloned())?;
         let message = Message::test(&row, &request.message, priority, id::now());
         let failure = self.notifier.send(&row.destination, &message).await.err();

@@ -1,4 +1,5 @@
-//! `launch --dry-run`.
+//! Implements `stratavore launch --dry-run`. It applies the launches to a copy of the state and runs the scheduler on that copy, to show
+//! where the runners would be placed or why they would wait.
 
 use stratavore_model::{Actor, Command, Millis, Rejected, State};
 use stratavore_proto::v1::{PreviewLaunchRequest, PreviewLaunchResponse, PreviewedRunner};
@@ -10,14 +11,14 @@ use crate::api::caller::{Authorized, Operate};
 use crate::api::error::ApiError;
 use crate::convert::{command, explain};
 
-/// Launches of one request, as many as a file of tasks has.
+/// The most launches in one request, which is also the limit for a file of tasks.
 const LAUNCHES_MAX: usize = 1000;
 
-/// Runners of one request: the answer has to fit a message.
+/// The most runners in one request, so that the response stays below the size limit of a message.
 const RUNNERS_MAX: u64 = 10_000;
 
-/// One at a time, since each has a copy of the state.
-static TURN: Semaphore = Semaphore::const_new(1);
+/// Allows one preview at a time, since each holds a copy of the state.
+static PREVIEW_PERMITS: Semaphore = Semaphore::const_new(1);
 
 impl Api {
     pub(crate) async fn preview_launch(
@@ -37,12 +38,13 @@ impl Api {
             self.prepare_launch(&who, &mut launch).await?;
             commands.push(command::launch(launch)?);
         }
-        let turn = TURN.acquire().await;
-        self.confirmed().await?;
+        let permit = PREVIEW_PERMITS.acquire().await;
+        self.confirm_read().await?;
         let (raft, person, now) = (self.raft.clone(), who.actor().clone(), self.clock.now());
         let previewed = tokio::task::spawn_blocking(move || {
-            let _turn = turn;
-            // The state can be ahead of the index that was announced, though by far less than this.
+            let _permit = permit;
+            // The simulated entries need Raft indexes above all real ones. The state may be slightly ahead of `applied()`, so leave a
+            // wide margin.
             let index = *raft.applied().borrow() + (1 << 32);
             preview(Preview::new(raft.read(State::clone), index, now), &person, commands, now)
         });
@@ -64,7 +66,7 @@ fn preview(
         let mut is_explained = false;
         for runner in launch.into_iter().filter_map(|id| state.runner(id)) {
             let host = runner.host.and_then(|host| state.host(host));
-            let mut shown = PreviewedRunner {
+            let mut previewed_runner = PreviewedRunner {
                 name: runner.name.to_string(),
                 project: runner.project.to_string(),
                 host: host.map(|host| host.name.to_string()).unwrap_or_default(),
@@ -72,12 +74,12 @@ fn preview(
             };
             if host.is_none() && !std::mem::replace(&mut is_explained, true) {
                 let why = explain::to_proto(runner, state, now);
-                (shown.summary, shown.advice) = (why.summary, why.advice);
+                (previewed_runner.summary, previewed_runner.advice) = (why.summary, why.advice);
                 if answer.hosts.is_empty() {
                     answer.hosts = why.hosts;
                 }
             }
-            answer.runners.push(shown);
+            answer.runners.push(previewed_runner);
         }
     }
     Ok(answer)

@@ -1,4 +1,4 @@
-//! `ProjectService`.
+//! `ProjectService`: creates, lists, changes and removes projects, and sets their quotas.
 
 use stratavore_model::command::{RemoveProject, UpdateProject};
 use stratavore_model::{Command, ProjectName, Reply, State};
@@ -14,7 +14,7 @@ use crate::api::error::ApiError;
 use crate::convert::{command, id, project};
 use crate::time_zone;
 
-fn shown(state: &State, reply: &Reply) -> Option<Project> {
+fn project_from_reply(state: &State, reply: &Reply) -> Option<Project> {
     let Reply::Project(name) = reply else { return None };
     state.project(name).map(|record| project::to_proto(record, state))
 }
@@ -30,10 +30,10 @@ impl Api {
         if request.max_memory_bytes > 0 || !request.time_zone.is_empty() {
             self.check_finalized("each of --memory-limit and --time-zone").await?;
         }
-        let show = |state: &State, reply: &Reply| {
-            shown(state, reply).map(|project| CreateProjectResponse { project: Some(project) })
+        let respond = |state: &State, reply: &Reply| {
+            project_from_reply(state, reply).map(|project| CreateProjectResponse { project: Some(project) })
         };
-        self.mutate(&who, &request_id, command::create_project(request), show).await
+        self.mutate(&who, &request_id, command::create_project(request), respond).await
     }
 
     pub(crate) async fn list_projects(
@@ -41,18 +41,18 @@ impl Api {
         who: Authorized<Read>,
         request: ListProjectsRequest,
     ) -> Result<ListProjectsResponse, ApiError> {
-        let info = self.fresh(request.read).await?;
+        let info = self.prepare_read(request.read).await?;
         let only: Option<ProjectName> = id::parse_optional("name", &request.name)?;
         let projects = self.raft.read(|state| {
-            let shown = |record| project::to_proto(record, state);
+            let to_proto = |record| project::to_proto(record, state);
             match &only {
                 Some(name) => who
                     .require(state, Some(name))
-                    .map(|()| state.project(name).map(shown).into_iter().collect()),
+                    .map(|()| state.project(name).map(to_proto).into_iter().collect()),
                 None => Ok(state
                     .projects()
                     .filter(|project| who.may(state, Some(&project.name)))
-                    .map(shown)
+                    .map(to_proto)
                     .collect()),
             }
         })?;
@@ -86,9 +86,10 @@ impl Api {
             time_zone: time_zone.as_deref().map(time_zone::spelled).transpose()?,
             isolation: crate::convert::isolation::of("isolation", isolation)?,
         };
-        let show =
-            |state: &State, reply: &Reply| Some(UpdateProjectResponse { project: shown(state, reply) });
-        self.mutate(&who, &request_id, Ok(Command::UpdateProject(update)), show).await
+        let respond = |state: &State, reply: &Reply| {
+            Some(UpdateProjectResponse { project: project_from_reply(state, reply) })
+        };
+        self.mutate(&who, &request_id, Ok(Command::UpdateProject(update)), respond).await
     }
 
     pub(crate) async fn remove_project(
@@ -106,7 +107,9 @@ impl Api {
         who: Authorized<Manage>,
         request: SetQuotaRequest,
     ) -> Result<SetQuotaResponse, ApiError> {
-        let show = |state: &State, reply: &Reply| Some(SetQuotaResponse { project: shown(state, reply) });
-        self.mutate(&who, &request.request_id, command::set_quota(&request), show).await
+        let respond = |state: &State, reply: &Reply| {
+            Some(SetQuotaResponse { project: project_from_reply(state, reply) })
+        };
+        self.mutate(&who, &request.request_id, command::set_quota(&request), respond).await
     }
 }

@@ -1,4 +1,5 @@
-//! What quotas add to a launch: the project's file before it, and notes for the person after it.
+//! The steps of a launch that concern quotas. Before the launch, the node reads the project's file `.stratavore.yaml`, which may lower
+//! the limits. After it, the node explains to the user how quotas affect the new runners.
 
 use stratavore_model::quota::{self, Resource, Usage};
 use stratavore_model::runner::QUOTA_REACHED;
@@ -13,7 +14,8 @@ use crate::convert;
 use crate::project_file::{HostReplies, is_on_hosts};
 
 impl Api {
-    /// Adds the `.stratavore.yaml` from the hosts to the spec, unless the tree comes with the launch; returns the warnings.
+    /// Fetches the project's file from the hosts and adds it to the spec, unless the launch brings its own files. If no host replies, the
+    /// last known content is used. Returns warnings for the user.
     pub(super) async fn read_project_file(
         &self,
         who: &Authorized<Operate>,
@@ -25,13 +27,14 @@ impl Api {
         }
         // The launch itself reports problems with the project or role.
         let Ok(project) = request.project.parse::<ProjectName>() else { return Ok(Vec::new()) };
-        let is_open = |state: &State| state.project(&project).is_some() && who.may(state, Some(&project));
-        if !self.raft.read(is_open) {
-            // It may have been created through another node a moment ago.
-            self.confirmed().await.ok();
+        let may_launch = |state: &State| state.project(&project).is_some() && who.may(state, Some(&project));
+        if !self.raft.read(may_launch) {
+            // The project may have been created through another node a moment ago.
+            self.confirm_read().await.ok();
         }
-        // P22: nodes of the first release would not keep it.
-        if !self.raft.read(|state| is_open(state) && state.is_at(REVISED_SINCE)) {
+        // Until the upgrade is finalized, nodes of the first release may be members, and they would drop this field (rule P22 in
+        // docs/protocol.md).
+        if !self.raft.read(|state| may_launch(state) && state.is_at(REVISED_SINCE)) {
             wanted.file = None;
             return Ok(Vec::new());
         }
@@ -46,17 +49,17 @@ impl Api {
             }
             read => read?,
         };
-        let last = |state: &State| {
+        let last_known = |state: &State| {
             let project = state.project(&project)?;
             project.file.clone().filter(|_| spec.workdir.is_empty() || spec.workdir == project.path)
         };
-        let file = file.or_else(|| self.raft.read(last).or(spec.file).map(|file| *file));
+        let file = file.or_else(|| self.raft.read(last_known).or(spec.file).map(|file| *file));
         wanted.file = file.as_ref().map(convert::project::file_to_proto);
         Ok(warnings.into_iter().map(|warning| format!("warning: {warning}")).collect())
     }
 }
 
-/// What quotas mean for the runners of one launch.
+/// Returns notes on how quotas affect the runners of one launch. There are none for a launch with `--god`, which is exempt from quotas.
 pub(super) fn notes(state: &State, runners: &[RunnerId]) -> Vec<String> {
     let runners = || runners.iter().filter_map(|id| state.runner(*id));
     let Some(first) = runners().next().filter(|runner| runner.spec.god.is_empty()) else { return Vec::new() };
@@ -70,16 +73,22 @@ pub(super) fn notes(state: &State, runners: &[RunnerId]) -> Vec<String> {
         let (name, amount) = (resource.name(), resource.show(amount.into()));
         format!("a runner without {flag} is limited to {amount}, its share of the quota {name}")
     });
-    // The first runner that is held back comes after those that are not, which have yet to be placed.
+    // The pending runners before the first one that a quota blocks are not placed yet, so the usage does not include them. Add them when
+    // computing the excess.
     let is_pending = |runner: &&RunnerRecord| runner.state == RunnerState::Pending && runner.admitted;
-    let held = runners().filter(is_pending).position(|runner| runner.reason == QUOTA_REACHED);
-    let count = |held: usize| if spec.together { runners().count() } else { held + 1 };
-    let waits = held.and_then(|held| Usage::of(state).excess(project, spec, count(held)));
-    raised(state, first).into_iter().chain(limited).chain(waits.map(|excess| excess.to_string())).collect()
+    let first_blocked = runners().filter(is_pending).position(|runner| runner.reason == QUOTA_REACHED);
+    let count = |first_blocked: usize| if spec.together { runners().count() } else { first_blocked + 1 };
+    let excess =
+        first_blocked.and_then(|first_blocked| Usage::of(state).excess(project, spec, count(first_blocked)));
+    ineffective_limit_warnings(state, first)
+        .into_iter()
+        .chain(limited)
+        .chain(excess.map(|excess| excess.to_string()))
+        .collect()
 }
 
-/// A warning for each limit of the file that is above the project's or the global one.
-fn raised(state: &State, runner: &RunnerRecord) -> Vec<String> {
+/// Returns a warning for each limit in the project's file that is above the project's quota or the global one.
+fn ineffective_limit_warnings(state: &State, runner: &RunnerRecord) -> Vec<String> {
     let (Some(file), Some(project)) = (&runner.spec.file, state.project(&runner.project)) else {
         return Vec::new();
     };

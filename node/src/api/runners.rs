@@ -1,4 +1,4 @@
-//! `RunnerService`.
+//! `RunnerService`: launches, lists, watches, explains, stops and restarts runners.
 
 use stratavore_model::command::DeclareRunnerDead;
 use stratavore_model::query::RunnerFilter;
@@ -13,44 +13,48 @@ use stratavore_proto::v1::{
 
 use crate::api::caller::{Authorized, Maintain, Manage, Operate, Read};
 use crate::api::error::ApiError;
-use crate::api::{Answers, Api, watch};
+use crate::api::{Api, ResponseStream, watch};
 use crate::convert::{command, event, explain, id, runner};
 
-/// Runners of one page, unless their commands are long.
+/// The most runners in one page. A page has fewer if their commands are long.
 const PAGE_MAX: usize = 500;
 
-/// Events of one runner that are shown with it.
+/// How many of a runner's newest events `GetRunner` returns.
 const EVENTS_SHOWN: usize = 20;
 
-fn shown(state: &State, ids: &[RunnerId]) -> Vec<Runner> {
+fn runners_to_proto(state: &State, ids: &[RunnerId]) -> Vec<Runner> {
     runner::many(ids.iter().filter_map(|id| state.runner(*id)), state)
 }
 
-pub(super) fn launched(state: &State, reply: &Reply) -> Option<LaunchRunnersResponse> {
+pub(super) fn launch_response(state: &State, reply: &Reply) -> Option<LaunchRunnersResponse> {
     let Reply::Launched { runners, queued } = reply else { return None };
     let notes = super::quotas::notes(state, runners);
-    Some(LaunchRunnersResponse { runners: shown(state, runners), queued_reason: queued.clone(), notes })
+    Some(LaunchRunnersResponse {
+        runners: runners_to_proto(state, runners),
+        queued_reason: queued.clone(),
+        notes,
+    })
 }
 
-fn stopping(state: &State, reply: &Reply) -> Option<KillRunnersResponse> {
+fn kill_response(state: &State, reply: &Reply) -> Option<KillRunnersResponse> {
     let Reply::Stopping { runners } = reply else { return None };
-    Some(KillRunnersResponse { runners: shown(state, runners) })
+    Some(KillRunnersResponse { runners: runners_to_proto(state, runners) })
 }
 
-fn declared_dead(state: &State, reply: &Reply) -> Option<DeclareRunnerDeadResponse> {
+fn declare_dead_response(state: &State, reply: &Reply) -> Option<DeclareRunnerDeadResponse> {
     let Reply::Stopping { runners } = reply else { return None };
-    Some(DeclareRunnerDeadResponse { runner: shown(state, runners).pop() })
+    Some(DeclareRunnerDeadResponse { runner: runners_to_proto(state, runners).pop() })
 }
 
-fn restarted(state: &State, reply: &Reply) -> Option<RestartRunnerResponse> {
+fn restart_response(state: &State, reply: &Reply) -> Option<RestartRunnerResponse> {
     let Reply::Restarted(id) = reply else { return None };
     let runner = state.runner(*id).map(|record| runner::to_proto(record, state))?;
     Some(RestartRunnerResponse { runner: Some(runner) })
 }
 
-fn adopted(state: &State, reply: &Reply) -> Option<AdoptRunnerResponse> {
+fn adopt_response(state: &State, reply: &Reply) -> Option<AdoptRunnerResponse> {
     let Reply::Restarted(id) = reply else { return None };
-    Some(AdoptRunnerResponse { runner: shown(state, &[*id]).pop() })
+    Some(AdoptRunnerResponse { runner: runners_to_proto(state, &[*id]).pop() })
 }
 
 impl Api {
@@ -61,24 +65,27 @@ impl Api {
     ) -> Result<LaunchRunnersResponse, ApiError> {
         let request_id = std::mem::take(&mut request.request_id);
         let warnings = self.prepare_launch(&who, &mut request).await?;
-        let mut answer = self.mutate(&who, &request_id, command::launch(request), launched).await?;
+        let mut answer = self.mutate(&who, &request_id, command::launch(request), launch_response).await?;
         answer.notes.splice(..0, warnings);
         Ok(answer)
     }
 
-    /// Fills in and checks what apply cannot; returns warnings for the person.
+    /// Completes and checks a launch with information that the state machine does not have, such as this node's configuration and files
+    /// on hosts. Returns warnings for the user.
     pub(super) async fn prepare_launch(
         &self,
         who: &Authorized<Operate>,
         request: &mut LaunchRunnersRequest,
     ) -> Result<Vec<String>, ApiError> {
+        // The hold is how long a runner may go on without contact to the cluster. Sessions have a default of their own.
         if let Some(spec) = request.spec.as_mut().filter(|spec| spec.session.is_some() && spec.hold_ms == 0) {
             let lease =
                 self.raft.read(|state| state.cluster().map(|cluster| cluster.lease)).unwrap_or_default();
             spec.hold_ms =
                 self.sessions.config.hold_ms().unwrap_or_default().max(lease.ttl_ms).min(lease.hold_max_ms);
         }
-        // A fork reads the session that it is a copy of. A resume takes its origin from the row.
+        // A new session that is copied from stored data needs permission to read that data. A resumed session ignores the origin in the
+        // request.
         let new = request
             .spec
             .as_ref()
@@ -103,16 +110,17 @@ impl Api {
         Box::pin(self.read_project_file(who, request)).await
     }
 
-    /// Apply raises a launch to what its project requires. A caller who explicitly asked for less is told so instead.
+    /// Refuses a launch that explicitly asks for less isolation than its project requires. The state machine would raise it silently,
+    /// which is right only when the caller did not choose.
     async fn check_isolation(&self, request: &LaunchRunnersRequest) -> Result<(), ApiError> {
-        let asked = request.spec.as_ref().map_or(0, |spec| spec.isolation);
+        let requested = request.spec.as_ref().map_or(0, |spec| spec.isolation);
         let required = || {
             let name = request.project.parse().ok()?;
             self.raft.read(|state| state.project(&name).map(|project| project.isolation))
         };
-        match crate::convert::isolation::of("spec.isolation", asked)? {
+        match crate::convert::isolation::of("spec.isolation", requested)? {
             Some(Isolation::User) => self.check_finalized("--isolation user").await,
-            Some(asked) if required() > Some(asked) => {
+            Some(requested) if required() > Some(requested) => {
                 let message = format!("project {} requires --isolation user", request.project);
                 Err(Rejected::bad_argument("spec.isolation", message, "leave out --isolation").into())
             }
@@ -125,7 +133,7 @@ impl Api {
         who: Authorized<Read>,
         request: ListRunnersRequest,
     ) -> Result<ListRunnersResponse, ApiError> {
-        let info = self.fresh(request.read).await?;
+        let info = self.prepare_read(request.read).await?;
         let page = Page::of(&request)?;
         let (runners, next_page_token) = self.raft.read(|state| page.read(state, &who))?;
         Ok(ListRunnersResponse { runners, next_page_token, info: Some(info) })
@@ -135,9 +143,9 @@ impl Api {
         &self,
         who: Authorized<Read>,
         request: WatchRunnersRequest,
-    ) -> Result<Answers<WatchRunnersResponse>, ApiError> {
+    ) -> Result<ResponseStream<WatchRunnersResponse>, ApiError> {
         let filter = runner::filter_of(request.filter)?;
-        self.confirmed().await?;
+        self.confirm_read().await?;
         Ok(watch::start(self, who, &filter, request.ended_after_unix_ms)?)
     }
 
@@ -146,7 +154,7 @@ impl Api {
         who: Authorized<Read>,
         request: GetRunnerRequest,
     ) -> Result<GetRunnerResponse, ApiError> {
-        let info = self.fresh(request.read).await?;
+        let info = self.prepare_read(request.read).await?;
         let found = self.raft.read(|state| {
             who.runner(state, &request.runner).map(|record| (record.id, runner::to_proto(record, state)))
         });
@@ -163,7 +171,7 @@ impl Api {
         who: Authorized<Read>,
         request: ExplainRunnerRequest,
     ) -> Result<ExplainRunnerResponse, ApiError> {
-        self.confirmed().await?;
+        self.confirm_read().await?;
         let mut explained = self.raft.read(|state| {
             who.runner(state, &request.runner)
                 .map(|record| explain::to_proto(record, state, self.clock.now()))
@@ -178,7 +186,7 @@ impl Api {
         mut request: KillRunnersRequest,
     ) -> Result<KillRunnersResponse, ApiError> {
         let request_id = std::mem::take(&mut request.request_id);
-        self.mutate(&who, &request_id, command::kill(request), stopping).await
+        self.mutate(&who, &request_id, command::kill(request), kill_response).await
     }
 
     pub(crate) async fn restart_runner(
@@ -187,7 +195,7 @@ impl Api {
         mut request: RestartRunnerRequest,
     ) -> Result<RestartRunnerResponse, ApiError> {
         let request_id = std::mem::take(&mut request.request_id);
-        self.mutate(&who, &request_id, Ok(command::restart(request)), restarted).await
+        self.mutate(&who, &request_id, Ok(command::restart(request)), restart_response).await
     }
 
     pub(crate) async fn adopt_runner(
@@ -196,7 +204,7 @@ impl Api {
         mut request: AdoptRunnerRequest,
     ) -> Result<AdoptRunnerResponse, ApiError> {
         let request_id = std::mem::take(&mut request.request_id);
-        self.mutate(&who, &request_id, command::adopt(request), adopted).await
+        self.mutate(&who, &request_id, command::adopt(request), adopt_response).await
     }
 
     pub(crate) async fn declare_runner_dead(
@@ -206,7 +214,7 @@ impl Api {
     ) -> Result<DeclareRunnerDeadResponse, ApiError> {
         let seen = seen.map(id::epoch_of);
         let command = Command::DeclareRunnerDead(DeclareRunnerDead { runner, seen });
-        self.mutate(&who, &request_id, Ok(command), declared_dead).await
+        self.mutate(&who, &request_id, Ok(command), declare_dead_response).await
     }
 }
 
@@ -219,11 +227,11 @@ struct Page {
 
 impl Page {
     fn of(request: &ListRunnersRequest) -> Result<Self, Rejected> {
-        let asked = usize::try_from(request.page_size).unwrap_or(PAGE_MAX);
+        let requested = usize::try_from(request.page_size).unwrap_or(PAGE_MAX);
         Ok(Self {
             filter: runner::filter_of(request.filter.clone())?,
             after: id::parse_optional("page_token", &request.page_token)?,
-            size: if asked == 0 { PAGE_MAX } else { asked.min(PAGE_MAX) },
+            size: if requested == 0 { PAGE_MAX } else { requested.min(PAGE_MAX) },
         })
     }
 

@@ -1,4 +1,5 @@
-//! `ScheduleService`.
+//! `ScheduleService`: creates, lists and removes schedules. A schedule launches runners once at a given time, or repeatedly by a cron
+//! pattern.
 
 use stratavore_model::command::{CreateSchedule, RemoveSchedule};
 use stratavore_model::schedule::ScheduleRecord;
@@ -14,7 +15,7 @@ use crate::api::error::ApiError;
 use crate::convert::{command, id};
 use crate::cron;
 
-fn shown(row: &ScheduleRecord, state: &State) -> Schedule {
+fn to_proto(row: &ScheduleRecord, state: &State) -> Schedule {
     let default = state.project(&row.project).filter(|_| row.spec.command.is_empty());
     Schedule {
         id: row.id.clone(),
@@ -38,7 +39,7 @@ impl Api {
         let CreateScheduleRequest { launch, at_unix_ms, cron, mut time_zone } = request;
         let mut launch = launch.unwrap_or_default();
         if time_zone.is_empty() && !cron.is_empty() {
-            self.fresh(None).await?;
+            self.prepare_read(None).await?;
             let of_project =
                 |state: &State| Some(state.project(&launch.project.parse().ok()?)?.time_zone.clone());
             time_zone = self.raft.read(of_project).unwrap_or_default();
@@ -56,10 +57,13 @@ impl Api {
             .encode(&canonical::hash(&(who.actor(), id::request_id(&request_id)?))[..5]);
         let create =
             CreateSchedule { id: id.clone(), launch: command::launch_of(launch)?, cron, time_zone, first_at };
-        let show = |state: &State, _: &_| {
-            Some(CreateScheduleResponse { schedule: state.schedule(&id).map(|row| shown(row, state)), notes })
+        let respond = |state: &State, _: &_| {
+            Some(CreateScheduleResponse {
+                schedule: state.schedule(&id).map(|row| to_proto(row, state)),
+                notes,
+            })
         };
-        self.mutate(&who, &request_id, Ok(Command::CreateSchedule(Box::new(create))), show).await
+        self.mutate(&who, &request_id, Ok(Command::CreateSchedule(Box::new(create))), respond).await
     }
 
     pub(crate) async fn list_schedules(
@@ -67,13 +71,13 @@ impl Api {
         who: Authorized<Read>,
         request: ListSchedulesRequest,
     ) -> Result<ListSchedulesResponse, ApiError> {
-        self.fresh(None).await?;
-        self.require_named(&who, &request.project)?;
+        self.prepare_read(None).await?;
+        self.require_project_filter(&who, &request.project)?;
         let schedules = self.raft.read(|state| {
             let wanted = state
                 .schedules()
                 .filter(|row| request.project.is_empty() || request.project == row.project.as_str());
-            wanted.filter(|row| who.may(state, Some(&row.project))).map(|row| shown(row, state)).collect()
+            wanted.filter(|row| who.may(state, Some(&row.project))).map(|row| to_proto(row, state)).collect()
         });
         Ok(ListSchedulesResponse { schedules })
     }

@@ -1,4 +1,5 @@
-//! `SecretService`.
+//! `SecretService`: sets, removes and lists secrets, which runners receive as environment variables. A secret belongs to a person or to a
+//! project. The API never returns a secret's value.
 
 use stratavore_model::command::SetSecret;
 use stratavore_model::{Command, ProjectName, SecretBytes, secret};
@@ -31,7 +32,7 @@ impl Api {
         who: Authorized<Operate>,
         request: ListSecretsRequest,
     ) -> Result<ListSecretsResponse, ApiError> {
-        self.fresh(None).await?;
+        self.prepare_read(None).await?;
         let only: Option<ProjectName> = id::parse_optional("project", &request.project)?;
         if only.is_some() {
             self.raft.read(|state| who.require(state, only.as_ref()))?;
@@ -40,14 +41,14 @@ impl Api {
             let projects = state.projects().map(|project| Some(&project.name));
             let holders = std::iter::once(None).chain(projects.filter(|project| who.may(state, *project)));
             let wanted = holders.filter(|project| only.is_none() || *project == only.as_ref());
-            let shown = wanted.flat_map(|project| {
+            let secrets = wanted.flat_map(|project| {
                 state.secrets_of(secret::holder(who.actor(), project)).map(move |secret| Secret {
                     name: secret.name.clone(),
                     project: project.map(ToString::to_string).unwrap_or_default(),
                     set_at_unix_ms: id::millis(secret.set_at),
                 })
             });
-            shown.collect()
+            secrets.collect()
         });
         Ok(ListSecretsResponse { secrets })
     }

@@ -1,4 +1,9 @@
-//! `SessionService`, except for the tunnel, which is in `terminal`.
+//! `SessionService`: lists, moves and deletes sessions, and gives access to the session store, in which the nodes keep each session's
+//! conversation and files. The service's `Tunnel` call is in `terminal.rs`.
+//!
+//! A "found" session exists in the store but not in the replicated state, for example after a restore; adopting it adds it to the state.
+//! The store is divided into scopes: one for each session, one for each project's shared data, and seeds, which hold the uploaded files
+//! of a new session.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,10 +26,11 @@ use crate::api::error::ApiError;
 use crate::convert::session::{id_of, to_proto};
 
 const PAGE_MAX: usize = 500;
-/// Found sessions of a page: each takes three reads.
+/// The most found sessions in one page, since each takes three reads of the store.
 const FOUND_MAX: usize = 50;
-/// Rows are listed while the store does not answer.
+/// How long an unfiltered listing waits for the store. After that it leaves out the found sessions.
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a read waits for the final report of a session that has just ended.
 const END_TIMEOUT: Duration = Duration::from_secs(2);
 const HITS_MAX: usize = 1000;
 const FOUND: &str = "found";
@@ -40,20 +46,20 @@ impl Api {
         who: Authorized<Operate>,
         request: ListSessionsRequest,
     ) -> Result<ListSessionsResponse, ApiError> {
-        self.fresh(None).await?;
-        if let Some(wrong) =
+        self.prepare_read(None).await?;
+        if let Some(invalid) =
             request.states.iter().find(|state| *state != FOUND && !STATES.contains(&state.as_str()))
         {
             let next = format!("use one of {}, {FOUND}", STATES.join(", "));
             return Err(Rejected::bad_argument(
                 "states",
-                format!("{wrong:?} is no state of a session"),
+                format!("{invalid:?} is no state of a session"),
                 next,
             )
             .into());
         }
-        self.require_named(&who, &request.project)?;
-        self.await_ends(|state| state.sessions().any(|row| has_just_ended(row, state))).await;
+        self.require_project_filter(&who, &request.project)?;
+        self.await_final_reports(|state| state.sessions().any(|row| has_just_ended(row, state))).await;
         let mut response = ListSessionsResponse::default();
         let (mut candidates, more_found) = self.candidates(&request).await?;
         response.more_found = u32::try_from(more_found).unwrap_or(u32::MAX);
@@ -81,17 +87,19 @@ impl Api {
         Ok(response)
     }
 
-    /// A session's final report comes a moment after its runner's end, and a caller who waited for that end asks immediately.
-    async fn await_ends(&self, is_open: impl Fn(&State) -> bool) {
+    /// Waits briefly while `is_pending` holds. A host sends a session's final report shortly after its runner has ended, and a caller who
+    /// waited for that end would otherwise see the session without it.
+    async fn await_final_reports(&self, is_pending: impl Fn(&State) -> bool) {
         let closed = async {
-            while self.raft.read(&is_open) {
+            while self.raft.read(&is_pending) {
                 tokio::time::sleep(END_TIMEOUT / 50).await;
             }
         };
         tokio::time::timeout(END_TIMEOUT, closed).await.ok();
     }
 
-    /// The sessions that may be meant, with their search hits; and how many found ones are left out.
+    /// Returns the ids of the sessions that may match the request, each with its search excerpt. Also returns the number of found
+    /// sessions that were left out because there are too many.
     async fn candidates(
         &self,
         request: &ListSessionsRequest,
@@ -120,12 +128,14 @@ impl Api {
         who: Authorized<Operate>,
         request: GetSessionRequest,
     ) -> Result<GetSessionResponse, ApiError> {
-        self.fresh(None).await?;
-        self.await_ends(|state| resolve(state, &request.session).is_ok_and(|row| has_just_ended(row, state)))
-            .await;
+        self.prepare_read(None).await?;
+        self.await_final_reports(|state| {
+            resolve(state, &request.session).is_ok_and(|row| has_just_ended(row, state))
+        })
+        .await;
         let row = match self.raft.read(|state| resolve(state, &request.session).cloned()) {
             Err(unknown) if unknown.code == Code::SessionNotFound => {
-                self.find(&request.session).await?.ok_or(unknown)?
+                self.lookup_found_session(&request.session).await?.ok_or(unknown)?
             }
             known => known?,
         };
@@ -133,12 +143,12 @@ impl Api {
         Ok(GetSessionResponse { session: Some(self.raft.read(|state| to_proto(&row, state))) })
     }
 
-    /// A found session by a unique prefix of its id; if there are few, also by its name.
-    async fn find(&self, text: &str) -> Result<Option<SessionRecord>, ApiError> {
+    /// Looks a found session up by a unique prefix of its id, or by its name if there are at most [`FOUND_MAX`] found sessions.
+    async fn lookup_found_session(&self, text: &str) -> Result<Option<SessionRecord>, ApiError> {
         let ids = self.sessions.found_ids().await?;
-        let begun: Vec<_> =
+        let with_prefix: Vec<_> =
             ids.iter().filter(|id| !text.is_empty() && id.to_string().starts_with(text)).collect();
-        if let [only] = begun[..] {
+        if let [only] = with_prefix[..] {
             return self.sessions.found(*only).await;
         }
         let mut named = Vec::new();
@@ -161,14 +171,14 @@ impl Api {
         if session.created_by == Actor::System {
             session.created_by = who.actor().clone();
         }
-        let show = |state: &State, _: &_| {
+        let respond = |state: &State, _: &_| {
             Some(AdoptSessionResponse { session: Some(to_proto(state.session(id)?, state)) })
         };
         self.mutate(
             &who,
             &request.request_id,
             Ok(Command::AdoptSession(Box::new(AdoptSession { session }))),
-            show,
+            respond,
         )
         .await
     }
@@ -198,13 +208,14 @@ impl Api {
         .await
     }
 
-    /// People may read everything in their projects, and write a session's initial content.
+    /// Passes a user's request to the store. Users may read everything of their projects, but may write only the initial content of a new
+    /// session.
     pub(crate) async fn use_store(
         &self,
         who: Authorized<Operate>,
         request: StoreRequest,
     ) -> Result<StoreResponse, ApiError> {
-        self.serves()?;
+        self.check_not_quarantined()?;
         let key = request.key.clone().unwrap_or_default();
         self.require_scope(&who, &key.scope, matches!(request.verb, Some(Verb::Read(_)))).await?;
         let is_new = |id| self.raft.read(|state| state.session(id).is_none());
@@ -224,18 +235,19 @@ impl Api {
         self.sessions.call(request).await
     }
 
-    /// Refuses a part of the store that belongs to another project.
+    /// Checks that the caller has permission in the project to which a scope of the store belongs. `reads` is false for a write or a
+    /// listing.
     pub(super) async fn require_scope(
         &self,
         who: &Authorized<Operate>,
         scope: &str,
         reads: bool,
     ) -> Result<(), ApiError> {
-        // The name of a seed is random, and only developers of its project are shown it.
+        // A seed needs no check, since its name is random and only developers of its project can see that name.
         if scope.starts_with(names::SEED) || self.raft.read(|state| who.may(state, None)) {
             return Ok(());
         }
-        self.confirmed().await?;
+        self.confirm_read().await?;
         let mut project = scope.strip_prefix(names::PROJECT).and_then(|name| name.parse().ok());
         if let Ok(id) = scope.parse() {
             project = self.raft.read(|state| state.session(id).map(|row| row.project.clone()));
@@ -250,6 +262,7 @@ impl Api {
         Ok(self.raft.read(|state| who.require(state, project.as_ref()))?)
     }
 
+    /// Returns the command, or an error while the cluster's version is too old for sessions.
     pub(super) fn if_finalized(&self, command: Command) -> Result<Command, Rejected> {
         self.raft.read(crate::sessions::check_version).map(|()| command)
     }

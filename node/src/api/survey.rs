@@ -1,5 +1,8 @@
-//! Asks all other nodes for their status concurrently, never waiting longer than a person would notice. A node that does not answer in
-//! time is shown as unreachable, with the data from its record.
+//! Collects the status of the other nodes for `stratavore status`. They are asked concurrently and with a short time limit. A node that
+//! does not reply in time is shown as unreachable, with the data that the replicated state has about it.
+//!
+//! This file also estimates when runners will stop during an outage. A host renews its lease with the leader regularly. If renewals fail,
+//! it stops each runner with the policy `stop` once that runner's hold, its allowed time without contact, has passed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,12 +16,12 @@ use stratavore_raft::{MembershipView, RaftMetrics, Role};
 use crate::api::Api;
 
 /// A node on the same site answers in a few milliseconds; a frozen one must not make `status` slow.
-const ANSWER_WITHIN: Duration = Duration::from_millis(500);
+const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// An agent stops its runners at 99 % of a hold (P5).
+/// An agent stops a runner after this percentage of its hold, to allow for clock drift (rule P5 in docs/protocol.md).
 const HOLD_PERCENT: i64 = 99;
 
-/// What the nodes answered.
+/// The replies of the other nodes.
 #[derive(Debug, Default)]
 pub(super) struct Survey {
     nodes: BTreeMap<NodeId, v1::Node>,
@@ -26,22 +29,22 @@ pub(super) struct Survey {
 }
 
 impl Survey {
-    fn of(answers: impl IntoIterator<Item = (NodeId, GetStatusResponse)>) -> Self {
+    fn of(replies: impl IntoIterator<Item = (NodeId, GetStatusResponse)>) -> Self {
         let mut survey = Self::default();
-        for (id, answer) in answers {
-            survey.nodes.extend(answer.nodes.into_iter().find(|node| node.id == id.0).map(|node| (id, node)));
-            let leases = answer.hosts.into_iter().filter_map(|host| Some((host.id, host.lease_ms_left?)));
+        for (id, reply) in replies {
+            survey.nodes.extend(reply.nodes.into_iter().find(|node| node.id == id.0).map(|node| (id, node)));
+            let leases = reply.hosts.into_iter().filter_map(|host| Some((host.id, host.lease_ms_left?)));
             survey.lease_ms_left.extend(leases);
         }
         survey
     }
 
-    /// What a node reported about itself.
+    /// Returns what a node reported about itself.
     pub(super) fn node(&self, id: NodeId) -> Option<&v1::Node> {
         self.nodes.get(&id)
     }
 
-    /// What is left of a host's lease, as the leader reported: no other node knows.
+    /// Returns the remaining time of a host's lease, which only the leader's reply contains.
     pub(super) fn lease_ms_left(&self, host: HostId) -> Option<i64> {
         self.lease_ms_left.get(host.as_str()).copied()
     }
@@ -56,7 +59,7 @@ impl Api {
         Survey::of(join_all(others.into_iter().map(|node| self.ask(node))).await.into_iter().flatten())
     }
 
-    /// Asks the leader alone, if it is another node: it knows the leases.
+    /// Asks only the leader, for the leases. The result is empty if this node is the leader or there is none.
     pub(super) async fn survey_leader(&self) -> Survey {
         match self.raft.metrics().leader.filter(|leader| *leader != self.node) {
             Some(leader) => Survey::of(self.ask(leader).await),
@@ -65,25 +68,26 @@ impl Api {
     }
 
     async fn ask(&self, node: NodeId) -> Option<(NodeId, GetStatusResponse)> {
-        let answer = tokio::time::timeout(ANSWER_WITHIN, self.channels.status(node)).await.ok()??;
-        Some((node, answer))
+        let reply = tokio::time::timeout(REPLY_TIMEOUT, self.channels.status(node)).await.ok()??;
+        Some((node, reply))
     }
 }
 
-/// What this node knows about itself.
+/// This node's own status.
 #[derive(Clone)]
-pub(super) struct Own {
-    pub(super) figures: RaftMetrics,
+pub(super) struct LocalStatus {
+    pub(super) raft_metrics: RaftMetrics,
     pub(super) quarantined: String,
     pub(super) clock_ahead_ms: Option<i64>,
     pub(super) alarms: Vec<String>,
 }
 
-/// A node as it is shown: its own report, else what its record and the configuration say.
-pub(super) fn shown(
+/// Builds a node's status from `local` if it is this node, otherwise from its reply. Without either, its role is inferred from the Raft
+/// membership.
+pub(super) fn node_to_proto(
     record: &NodeRecord,
-    own: Option<Own>,
-    answer: Option<&v1::Node>,
+    local: Option<LocalStatus>,
+    reply: Option<&v1::Node>,
     leader: Option<NodeId>,
     membership: &MembershipView,
 ) -> v1::Node {
@@ -93,18 +97,18 @@ pub(super) fn shown(
         (false, true) => Role::Follower,
         (false, false) => Role::Learner,
     };
-    let reachable = own.is_some() || answer.is_some();
-    let said = match (own, answer) {
-        (Some(Own { figures, quarantined, clock_ahead_ms, alarms }), _) => v1::Node {
-            role: figures.role.as_str().to_owned(),
-            term: figures.term,
-            last_applied: figures.last_applied,
+    let reachable = local.is_some() || reply.is_some();
+    let reported = match (local, reply) {
+        (Some(LocalStatus { raft_metrics, quarantined, clock_ahead_ms, alarms }), _) => v1::Node {
+            role: raft_metrics.role.as_str().to_owned(),
+            term: raft_metrics.term,
+            last_applied: raft_metrics.last_applied,
             quarantined,
             clock_ahead_ms,
             alarms,
             ..Default::default()
         },
-        (None, Some(answer)) => answer.clone(),
+        (None, Some(reply)) => reply.clone(),
         (None, None) => v1::Node { role: assumed.as_str().to_owned(), ..Default::default() },
     };
     v1::Node {
@@ -113,28 +117,30 @@ pub(super) fn shown(
         reachable,
         version: record.version.clone(),
         voter,
-        ..said
+        ..reported
     }
 }
 
-/// P13: the minimum time until the first runner stops on its own if no more leases are granted; `None` when no host's lease is bounded
-/// or every runner is kept. `unheard` = time since this node last knew that the leader had a quorum.
-pub(super) fn self_stop_ms(state: &State, unheard: Option<Duration>) -> Option<i64> {
+/// Returns a lower bound for the time until the first runner stops itself if no more leases are renewed. `since_quorum` is the time since
+/// this node last knew that the leader had a quorum. Returns `None` if that is unknown, or if no runner would stop, as on a cluster's
+/// only host, whose lease never expires (rule P13).
+pub(super) fn self_stop_ms(state: &State, since_quorum: Option<Duration>) -> Option<i64> {
     let bounded = state.hosts().filter(|host| host.lease.bound == LeaseBound::Bounded);
     let runners = bounded.flat_map(|host| state.runners_on(host.id));
     let may_stop = runners.filter(|runner| {
         !runner.state.is_ended() && query::effective_policy(state, runner) == OnDisconnect::Stop
     });
     let hold = may_stop.map(|runner| query::hold_ms(state, runner)).min()?;
-    Some(earliest(hold, state.cluster()?.lease.renew_ms, unheard?))
+    Some(hold_ms_left(hold, state.cluster()?.lease.renew_ms, since_quorum?))
 }
 
-/// The last granted renewal may have been sent one period before this node last heard of a quorum.
-fn earliest(hold_ms: u64, renew_ms: u64, unheard: Duration) -> i64 {
+/// Computes the time left of a hold. It assumes the worst case, in which the host's last successful renewal was one renewal period before
+/// the last known quorum.
+fn hold_ms_left(hold_ms: u64, renew_ms: u64, since_quorum: Duration) -> i64 {
     let ms = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
-    let unheard = i64::try_from(unheard.as_millis()).unwrap_or(i64::MAX);
+    let since_quorum = i64::try_from(since_quorum.as_millis()).unwrap_or(i64::MAX);
     let hold = ms(hold_ms) / 100 * HOLD_PERCENT;
-    hold.saturating_sub(ms(renew_ms)).saturating_sub(unheard).max(0)
+    hold.saturating_sub(ms(renew_ms)).saturating_sub(since_quorum).max(0)
 }
 
 #[cfg(test)]
@@ -142,9 +148,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn p13_the_time_until_self_stop_is_never_said_too_long() {
-        assert_eq!(earliest(120_000, 2_000, Duration::ZERO), 116_800);
-        assert_eq!(earliest(120_000, 2_000, Duration::from_secs(100)), 16_800);
-        assert_eq!(earliest(120_000, 2_000, Duration::from_secs(1000)), 0);
+    fn p13_the_time_until_self_stop_is_never_overestimated() {
+        assert_eq!(hold_ms_left(120_000, 2_000, Duration::ZERO), 116_800);
+        assert_eq!(hold_ms_left(120_000, 2_000, Duration::from_secs(100)), 16_800);
+        assert_eq!(hold_ms_left(120_000, 2_000, Duration::from_secs(1000)), 0);
     }
 }

@@ -1,5 +1,6 @@
-//! `TerminalService`: resolves the runner, finds its host's connection, and lets the bytes pass. Each message that
-//! crosses is forwarded as it is; a slow viewer holds back only its own stream.
+//! `TerminalService`, which gives access to a runner's terminal and output, and the `Tunnel` call, which runs a command, forwards a port
+//! or stores files for a session. Each call finds the right host, opens a stream to it, and relays the messages unchanged. A slow client
+//! delays only its own stream. An epoch identifies one start of a runner.
 
 use std::time::Duration;
 
@@ -17,34 +18,34 @@ use tokio_stream::{Stream, StreamExt};
 use crate::api::caller::{Authorized, Operate};
 use crate::api::error::ApiError;
 use crate::api::terminal_audit::TerminalAudit;
-use crate::api::{Answers, Api, STREAM_QUEUE};
+use crate::api::{Api, ResponseStream, STREAM_QUEUE};
 use crate::convert::{explain, id, runner, session};
 use crate::link::relay::{self, RelayError};
 use crate::peer::terminal::HostRoute;
 use crate::server::tasks::TaskKind;
 
-/// A client that attaches sends its request immediately.
+/// How long a stream waits for its first message, which a client normally sends at once.
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// For a host to take over a session that has just been placed.
+/// How long a tunnel waits for a host to set up a session that was just placed on it.
 const SESSION_START_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long a call waits for a runner that is about to start: placement and start take milliseconds.
+/// How long a call waits for a runner that is about to start. Placement and start normally take milliseconds.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How soon a stream notices that its host has reconnected.
-const MOVE_LOOK: Duration = Duration::from_millis(500);
+/// How often a stream checks whether its host has reconnected.
+const CONNECTION_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Bytes typed in one call.
+/// The most bytes of input in one call.
 const INPUT_BYTES_MAX: usize = 64 * 1024;
 
-/// Where a runner's terminal is.
+/// A runner's start, and the route to its host.
 struct Target {
     runner: String,
     epoch: v1::Epoch,
     host: HostId,
-    /// The host's connection number when this was looked up (P14).
+    /// The number of the host's connection at the time of the lookup. Each reconnect raises it (rule P14 in docs/protocol.md).
     connection: u64,
-    way: HostRoute,
+    route: HostRoute,
 }
 
 impl Api {
@@ -52,21 +53,21 @@ impl Api {
         &self,
         who: Authorized<Operate>,
         mut requests: impl Stream<Item = AttachRequest> + Send + Unpin + 'static,
-    ) -> Result<Answers<AttachResponse>, ApiError> {
+    ) -> Result<ResponseStream<AttachResponse>, ApiError> {
         let open = first_open(&mut requests).await?;
-        let of_session = self.raft.read(|state| check_not_left(state, &open))?;
-        let target = self.target(&who, &open.runner, open.epoch, Wait::Started).await?;
+        let has_session = self.raft.read(|state| check_session_not_moved(state, &open))?;
+        let target = self.target(&who, &open.runner, open.epoch, Stage::Started).await?;
         let audit = TerminalAudit::new(self, who.actor(), target.runner.parse().ok());
         let how = if open.steal { "steal" } else { "attach" };
         let viewer = who.actor().to_string();
         let header =
             v1::AttachStream { runner: target.runner, epoch: Some(target.epoch), open: Some(open), viewer };
         let opened =
-            target.way.open(target.host, who.actor(), stream_header::Request::Attach(header)).await?;
+            target.route.open(target.host, who.actor(), stream_header::Request::Attach(header)).await?;
         let (out, stream) = mpsc::channel(STREAM_QUEUE);
-        let show = move |reply| attached(reply).inspect(|response| audit.watch(response, how));
-        let work = relay::relay_both_ways(requests, opened, out.clone(), show);
-        self.serve_viewer(target.host, target.connection, of_session, out, work);
+        let on_reply = move |reply| attach_reply(reply).inspect(|response| audit.watch(response, how));
+        let work = relay::relay_both_ways(requests, opened, out.clone(), on_reply);
+        self.serve_stream(target.host, target.connection, has_session, out, work);
         Ok(ReceiverStream::new(stream))
     }
 
@@ -74,7 +75,7 @@ impl Api {
         &self,
         who: Authorized<Operate>,
         mut requests: impl Stream<Item = v1::TunnelRequest> + Send + Unpin + 'static,
-    ) -> Result<Answers<AttachResponse>, ApiError> {
+    ) -> Result<ResponseStream<AttachResponse>, ApiError> {
         use v1::tunnel_request::Message;
         let first = tokio::time::timeout(FIRST_MESSAGE_TIMEOUT, requests.next()).await.ok().flatten();
         let Some(Message::Open(open)) = first.and_then(|first| first.message) else {
@@ -82,10 +83,11 @@ impl Api {
                 Rejected::bad_argument("open", "the first message of a tunnel must be `open`", "").into()
             );
         };
-        self.confirmed().await?;
+        self.confirm_read().await?;
         let id = session::id_of(&open.session_id)?;
         self.raft.read(|state| who.require(state, state.session(id).map(|row| &row.project)))?;
-        // A new runner is shown as running a moment before its host has taken the session over.
+        // A new runner counts as running shortly before its host has set up the session. The session's `joint`, its resume point, is set
+        // once that is done.
         let is_starting = |state: &State| {
             let runner = state.session(id).filter(|row| row.joint.is_none()).and_then(|row| row.runner);
             runner.and_then(|id| state.runner(id)).is_some_and(|runner| runner.state.is_placed())
@@ -93,35 +95,35 @@ impl Api {
         let mut applied = self.raft.applied();
         let started = async { while self.raft.read(is_starting) && applied.changed().await.is_ok() {} };
         tokio::time::timeout(SESSION_START_TIMEOUT, started).await.ok();
-        let runs = matches!(open.purpose, Some(v1::tunnel_open::Purpose::Exec(_)));
+        let runs_command = matches!(open.purpose, Some(v1::tunnel_open::Purpose::Exec(_)));
         let found = self.raft.read(|state| {
             let row = state.session(id).filter(|row| !row.deleted)?;
-            let env = runs.then(|| runner::environment(state, who.actor(), &row.project, &row.spec));
+            let env = runs_command.then(|| runner::environment(state, who.actor(), &row.project, &row.spec));
             let secrets = stratavore_model::secret::variables(state, who.actor(), &row.project).into_keys();
             Some((row.joint?.host, row.runner, env.unwrap_or_default(), secrets.collect()))
         });
         let (host, runner, env, secrets) = found.ok_or_else(|| {
             Rejected::new(Code::RunnerEnded, "the session is on no host", format!("stratavore resume {id}"))
         })?;
-        let (way, connection) = self.way_to(host).ok_or_else(|| self.disconnected(host))?;
+        let (route, connection) = self.route_to(host).ok_or_else(|| self.disconnected(host))?;
         let person = who.actor().to_string();
         let header =
             stream_header::Request::Tunnel(v1::TunnelStream { open: Some(open), env, secrets, person });
-        let opened = way.open(host, who.actor(), header).await?;
-        if runs {
+        let opened = route.open(host, who.actor(), header).await?;
+        if runs_command {
             TerminalAudit::new(self, who.actor(), runner).record("exec");
         }
-        let typed = requests.map_while(|request| match request.message? {
+        let input = requests.map_while(|request| match request.message? {
             Message::Input(input) => Some(input),
             Message::Open(_) => None,
         });
         let (out, stream) = mpsc::channel(STREAM_QUEUE);
-        self.serve_viewer(
+        self.serve_stream(
             host,
             connection,
             true,
             out.clone(),
-            relay::relay_both_ways(typed, opened, out, attached),
+            relay::relay_both_ways(input, opened, out, attach_reply),
         );
         Ok(ReceiverStream::new(stream))
     }
@@ -130,14 +132,15 @@ impl Api {
         &self,
         who: Authorized<Operate>,
         read: ReadLogsRequest,
-    ) -> Result<Answers<ReadLogsResponse>, ApiError> {
-        let wait = if read.follow { Wait::Started } else { Wait::Placed };
+    ) -> Result<ResponseStream<ReadLogsResponse>, ApiError> {
+        let wait = if read.follow { Stage::Started } else { Stage::Placed };
         let target = self.target(&who, &read.runner, read.epoch, wait).await?;
         let header = v1::LogStream { runner: target.runner, epoch: Some(target.epoch), read: Some(read) };
-        let opened = target.way.open(target.host, who.actor(), stream_header::Request::Logs(header)).await?;
+        let opened =
+            target.route.open(target.host, who.actor(), stream_header::Request::Logs(header)).await?;
         let (out, stream) = mpsc::channel(STREAM_QUEUE);
-        let work = relay::relay_both_ways(tokio_stream::empty(), opened, out.clone(), logged);
-        self.serve_viewer(target.host, target.connection, false, out, work);
+        let work = relay::relay_both_ways(tokio_stream::empty(), opened, out.clone(), logs_reply);
+        self.serve_stream(target.host, target.connection, false, out, work);
         Ok(ReceiverStream::new(stream))
     }
 
@@ -146,9 +149,11 @@ impl Api {
         who: Authorized<Operate>,
         request: GetScreenRequest,
     ) -> Result<GetScreenResponse, ApiError> {
-        let target = self.target(&who, &request.runner, None, Wait::Started).await?;
+        let target = self.target(&who, &request.runner, None, Stage::Started).await?;
         let header = v1::ScreenStream { runner: target.runner, epoch: Some(target.epoch) };
-        match ask(&target.way, target.host, who.actor(), stream_header::Request::Screen(header)).await? {
+        match request_once(&target.route, target.host, who.actor(), stream_header::Request::Screen(header))
+            .await?
+        {
             host_stream_reply::Reply::Screen(screen) => Ok(screen),
             _ => Err(RelayError::Confused.into()),
         }
@@ -162,16 +167,16 @@ impl Api {
         self.send_input_as(who, request, "send").await
     }
 
-    /// `how` is for the audit log.
+    /// Sends input to a runner. `how` describes the action in the audit log.
     pub(super) async fn send_input_as(
         &self,
         who: Authorized<Operate>,
         request: SendInputRequest,
         how: &str,
     ) -> Result<SendInputResponse, ApiError> {
-        bounded_input(&request)?;
-        let target = self.target(&who, &request.runner, None, Wait::Started).await?;
-        // Empty input only asks how much has arrived.
+        check_input_size(&request)?;
+        let target = self.target(&who, &request.runner, None, Stage::Started).await?;
+        // Empty input only queries how many bytes have arrived, so it is not audited.
         let audit = TerminalAudit::new(
             self,
             who.actor(),
@@ -185,21 +190,21 @@ impl Api {
             viewer: who.actor().to_string(),
             request_id: request.request_id,
         };
-        let (up, down) =
-            target.way.open(target.host, who.actor(), stream_header::Request::Input(header)).await?;
-        // Recorded before the answer, since a caller need not wait for that.
+        let (sender, receiver) =
+            target.route.open(target.host, who.actor(), stream_header::Request::Input(header)).await?;
+        // Record the input before the host replies, since the caller may disconnect without waiting.
         audit.record(how);
-        up.finish();
-        match down.one().await? {
+        sender.finish();
+        match receiver.one().await? {
             host_stream_reply::Reply::Input(response) => Ok(response),
             _ => Err(RelayError::Confused.into()),
         }
     }
 }
 
-/// A viewer of a session whose host died follows the session, and does not wait for that host's last output. Returns whether the runner
-/// has a session.
-fn check_not_left(state: &State, open: &AttachOpen) -> Result<bool, Rejected> {
+/// Refuses to attach to an earlier start of a session if that start's host is down. The client should then follow the session to its new
+/// host instead of waiting for the old output. Returns whether the runner has a session.
+fn check_session_not_moved(state: &State, open: &AttachOpen) -> Result<bool, Rejected> {
     let runner =
         query::resolve_runner(state, &open.runner).ok().filter(|runner| runner.spec.session.is_some());
     let start = runner
@@ -214,7 +219,7 @@ fn check_not_left(state: &State, open: &AttachOpen) -> Result<bool, Rejected> {
     }
 }
 
-fn bounded_input(request: &SendInputRequest) -> Result<(), Rejected> {
+fn check_input_size(request: &SendInputRequest) -> Result<(), Rejected> {
     if request.data.len() <= INPUT_BYTES_MAX {
         return Ok(());
     }
@@ -222,15 +227,15 @@ fn bounded_input(request: &SendInputRequest) -> Result<(), Rejected> {
     Err(Rejected::bad_argument("data", message, "send it in several pieces"))
 }
 
-async fn ask(
-    way: &HostRoute,
+async fn request_once(
+    route: &HostRoute,
     host: HostId,
     caller: &Actor,
     request: stream_header::Request,
 ) -> Result<host_stream_reply::Reply, ApiError> {
-    let (up, down) = way.open(host, caller, request).await?;
-    up.finish();
-    Ok(down.one().await?)
+    let (sender, receiver) = route.open(host, caller, request).await?;
+    sender.finish();
+    Ok(receiver.one().await?)
 }
 
 async fn first_open(
@@ -249,39 +254,39 @@ async fn first_open(
     }
 }
 
-/// How far a runner must be before a call proceeds.
+/// The stage that a runner must have reached before a call proceeds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Wait {
-    /// Known to its host, even if the start is held there.
+enum Stage {
+    /// The host knows the runner, even if it has delayed the start.
     Placed,
-    /// Started there, or ended.
+    /// The runner has started on its host, or has ended.
     Started,
 }
 
-/// The state of the wait at one check.
-enum WaitState {
+/// Whether a runner has reached the required stage.
+enum Readiness {
     Ready { runner: String, epoch: Epoch, host: HostId },
     NotYet,
 }
 
 impl Api {
-    /// The runner's host and connection, waiting for a start that is in progress.
+    /// Finds the runner's host and the route to it. Waits if the runner is about to start.
     async fn target(
         &self,
         who: &Authorized<Operate>,
         runner: &str,
         epoch: Option<v1::Epoch>,
-        wait: Wait,
+        wait: Stage,
     ) -> Result<Target, ApiError> {
-        self.confirmed().await?;
+        self.confirm_read().await?;
         let epoch = epoch.map(id::epoch_of);
         let mut applied = self.raft.applied();
         let waiting = async {
             loop {
                 applied.mark_unchanged();
-                match self.raft.read(|state| look(who.runner(state, runner)?, epoch, wait))? {
-                    WaitState::Ready { runner, epoch, host } => return Ok((runner, epoch, host)),
-                    WaitState::NotYet => {}
+                match self.raft.read(|state| check_stage(who.runner(state, runner)?, epoch, wait))? {
+                    Readiness::Ready { runner, epoch, host } => return Ok((runner, epoch, host)),
+                    Readiness::NotYet => {}
                 }
                 if applied.changed().await.is_err() {
                     return Err(ApiError::Internal("the node stops".to_owned()));
@@ -290,47 +295,48 @@ impl Api {
         };
         let found = tokio::time::timeout(START_TIMEOUT, waiting).await;
         let (runner, epoch, host) = found.map_err(|_| self.not_started(runner))??;
-        let (way, connection) = self.way_to(host).ok_or_else(|| self.disconnected(host))?;
-        Ok(Target { runner, epoch: id::epoch(epoch), host, connection, way })
+        let (route, connection) = self.route_to(host).ok_or_else(|| self.disconnected(host))?;
+        Ok(Target { runner, epoch: id::epoch(epoch), host, connection, route })
     }
 
-    fn way_to(&self, host: HostId) -> Option<(HostRoute, u64)> {
+    fn route_to(&self, host: HostId) -> Option<(HostRoute, u64)> {
         self.raft.read(|state| HostRoute::to(state.host(host)?, self.node, &self.hub, &self.channels))
     }
 
-    /// Serves a stream for as long as the host has the connection that it was opened on. The reader then resumes over the next
-    /// connection. A session can continue in other ways, so its streams end as soon as the host counts as unresponsive.
-    fn serve_viewer<T: Send + 'static>(
+    /// Runs `work` for as long as the host keeps the connection on which the stream was opened. When that changes, the client gets an
+    /// error and can open the stream again. A session may continue on another host, so its streams also end as soon as the host counts as
+    /// unreachable.
+    fn serve_stream<T: Send + 'static>(
         &self,
         host: HostId,
         connection: u64,
-        of_session: bool,
+        has_session: bool,
         out: mpsc::Sender<Result<T, ApiError>>,
         work: impl Future<Output = ()> + Send + 'static,
     ) {
-        let (raft, told) = (self.raft.clone(), out.clone());
+        let (raft, error_sender) = (self.raft.clone(), out.clone());
         let is_current = move |state: &State| {
             state
                 .host(host)
-                .is_some_and(|h| h.connection == connection && (!of_session || h.state == HostState::Ready))
+                .is_some_and(|h| h.connection == connection && (!has_session || h.state == HostState::Ready))
         };
-        self.fill(TaskKind::Relay, out, async move {
-            let moved = async {
+        self.spawn_stream_task(TaskKind::Relay, out, async move {
+            let connection_changed = async {
                 while raft.read(is_current) {
-                    tokio::time::sleep(MOVE_LOOK).await;
+                    tokio::time::sleep(CONNECTION_CHECK_INTERVAL).await;
                 }
             };
             tokio::select! {
                 () = work => {}
-                () = moved => {
+                () = connection_changed => {
                     let message = "the host does not answer, or has reconnected since".to_owned();
-                    told.send(Err(ApiError::HostUnavailable { message })).await.ok();
+                    error_sender.send(Err(ApiError::HostUnavailable { message })).await.ok();
                 }
             }
         });
     }
 
-    /// Why a runner has not started in all that time.
+    /// Builds the error for a runner that has not started within [`START_TIMEOUT`].
     fn not_started(&self, runner: &str) -> ApiError {
         self.raft.read(|state| match query::resolve_runner(state, runner) {
             Ok(record) if record.state == RunnerState::Pending => {
@@ -348,45 +354,46 @@ impl Api {
     }
 }
 
-fn look(record: &RunnerRecord, epoch: Option<Epoch>, wait: Wait) -> Result<WaitState, ApiError> {
+fn check_stage(record: &RunnerRecord, epoch: Option<Epoch>, wait: Stage) -> Result<Readiness, ApiError> {
     let id = record.id.to_string();
-    let before = record.retry.as_ref().and_then(|retry| retry.last.as_ref());
-    if let Some(start) = record.earlier.iter().chain(before).find(|start| Some(start.epoch) == epoch) {
-        return Ok(WaitState::Ready { runner: id, epoch: start.epoch, host: start.host });
+    let last_start = record.retry.as_ref().and_then(|retry| retry.last.as_ref());
+    if let Some(start) = record.earlier.iter().chain(last_start).find(|start| Some(start.epoch) == epoch) {
+        return Ok(Readiness::Ready { runner: id, epoch: start.epoch, host: start.host });
     }
-    // The stream could overtake the start request, and the host would know no such runner.
-    let is_on_its_way =
+    // Wait until the host has confirmed the start. Otherwise the stream could arrive before the start request, and the host would not
+    // know the runner.
+    let is_start_unconfirmed =
         record.state == RunnerState::Starting && record.reason.is_empty() && record.lost.is_none();
-    if is_on_its_way && (epoch.is_none() || epoch == record.epoch) {
-        return Ok(WaitState::NotYet);
+    if is_start_unconfirmed && (epoch.is_none() || epoch == record.epoch) {
+        return Ok(Readiness::NotYet);
     }
     if let (Some(epoch), Some(host)) = (epoch, record.host)
         && record.epoch.is_some_and(|current| current >= epoch)
     {
-        return Ok(WaitState::Ready { runner: id, epoch, host });
+        return Ok(Readiness::Ready { runner: id, epoch, host });
     }
-    // While the runner backs off, the output to read is that of its last start.
-    if let (Wait::Placed, RunnerState::Pending, Some(last)) = (wait, record.state, before) {
-        return Ok(WaitState::Ready { runner: id, epoch: last.epoch, host: last.host });
+    // While the runner waits to be restarted, read the output of its last start.
+    if let (Stage::Placed, RunnerState::Pending, Some(last)) = (wait, record.state, last_start) {
+        return Ok(Readiness::Ready { runner: id, epoch: last.epoch, host: last.host });
     }
     let started = match record.state {
         RunnerState::Pending => return pending(record),
-        RunnerState::Starting => wait == Wait::Placed,
+        RunnerState::Starting => wait == Stage::Placed,
         _ => true,
     };
     match (started, record.epoch, record.host) {
         (true, Some(epoch), Some(host)) => {
-            Ok(WaitState::Ready { runner: record.id.to_string(), epoch, host })
+            Ok(Readiness::Ready { runner: record.id.to_string(), epoch, host })
         }
         (true, ..) => Err(never_started(record).into()),
-        (false, ..) => Ok(WaitState::NotYet),
+        (false, ..) => Ok(Readiness::NotYet),
     }
 }
 
-/// A runner that waits for quota may wait for hours: the caller is told. One that was just launched is placed in a
-/// moment.
-fn pending(record: &RunnerRecord) -> Result<WaitState, ApiError> {
-    if record.reason.is_empty() { Ok(WaitState::NotYet) } else { Err(queued(record, &record.reason).into()) }
+/// Decides whether to wait for a pending runner. One that has a reason to be queued, such as a quota, may wait for hours, so the caller
+/// gets an error. One without a reason was just launched, and will be placed in a moment.
+fn pending(record: &RunnerRecord) -> Result<Readiness, ApiError> {
+    if record.reason.is_empty() { Ok(Readiness::NotYet) } else { Err(queued(record, &record.reason).into()) }
 }
 
 fn queued(record: &RunnerRecord, why: &str) -> Rejected {
@@ -399,7 +406,7 @@ fn never_started(record: &RunnerRecord) -> Rejected {
     Rejected::new(Code::RunnerEnded, message, format!("start it with `stratavore restart {}`", record.id))
 }
 
-/// A reply of the kind that was asked for.
+/// Extracts the expected kind of reply from a host. Any other kind is an error.
 fn expected<T>(
     reply: Result<host_stream_reply::Reply, RelayError>,
     kind: impl FnOnce(host_stream_reply::Reply) -> Option<T>,
@@ -408,14 +415,14 @@ fn expected<T>(
     Ok(expected?)
 }
 
-fn attached(reply: Result<host_stream_reply::Reply, RelayError>) -> Result<AttachResponse, ApiError> {
+fn attach_reply(reply: Result<host_stream_reply::Reply, RelayError>) -> Result<AttachResponse, ApiError> {
     expected(reply, |reply| match reply {
         host_stream_reply::Reply::Attach(response) => Some(response),
         _ => None,
     })
 }
 
-fn logged(reply: Result<host_stream_reply::Reply, RelayError>) -> Result<ReadLogsResponse, ApiError> {
+fn logs_reply(reply: Result<host_stream_reply::Reply, RelayError>) -> Result<ReadLogsResponse, ApiError> {
     expected(reply, |reply| match reply {
         host_stream_reply::Reply::Logs(response) => Some(response),
         _ => None,

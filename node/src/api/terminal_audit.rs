@@ -1,4 +1,5 @@
-//! Records who has sent input to a runner, or taken its keyboard.
+//! Records in the audit log who has sent input to a runner, or has become the driver of its terminal: the one attached client that may
+//! type.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -12,14 +13,15 @@ use crate::convert::id;
 use crate::leader::speculative::SpeculativePlacer;
 use crate::server::tasks::{TaskKind, Tasks};
 
-/// One person at one runner.
+/// Records one person's use of one runner's terminal.
 pub(super) struct TerminalAudit {
     placer: SpeculativePlacer,
     tasks: Tasks,
     actor: Actor,
-    /// None in a cluster that is not finalized, which cannot record it (P22).
+    /// `None` if nothing is to be recorded. That includes a cluster whose upgrade from the first release is not finalized, since older
+    /// nodes cannot read the command (rule P22 in docs/protocol.md).
     runner: Option<RunnerId>,
-    drives: AtomicBool,
+    is_driver: AtomicBool,
 }
 
 impl TerminalAudit {
@@ -30,11 +32,12 @@ impl TerminalAudit {
             tasks: api.tasks.clone(),
             actor: actor.clone(),
             runner,
-            drives: false.into(),
+            is_driver: false.into(),
         }
     }
 
-    /// In a task of its own: a caller who hangs up is recorded too, and typing does not wait for a quorum.
+    /// Records the action `how` in a separate task, so that it is recorded even if the caller disconnects, and typing does not wait for a
+    /// quorum.
     pub(super) fn record(&self, how: &str) {
         let how = how.to_owned();
         let Some(runner) = self.runner else { return };
@@ -54,14 +57,14 @@ impl TerminalAudit {
         });
     }
 
-    /// Records each time that the viewer becomes the driver.
+    /// Inspects a message to the attached client, and records each time that the client becomes the driver.
     pub(super) fn watch(&self, response: &AttachResponse, how: &'static str) {
-        let drives = match &response.message {
+        let is_driver = match &response.message {
             Some(Message::Ready(ready)) => ready.driver,
             Some(Message::Driver(change)) => change.driver,
             _ => return,
         };
-        if !self.drives.swap(drives, Ordering::Relaxed) && drives {
+        if !self.is_driver.swap(is_driver, Ordering::Relaxed) && is_driver {
             self.record(how);
         }
     }

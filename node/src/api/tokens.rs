@@ -1,4 +1,5 @@
-//! `TokenService`: tokens without their secrets, which never reach a node before they are redeemed.
+//! `TokenService`: creates, lists and revokes tokens. A join token admits one new node, host or user; API tokens are passed on to
+//! `bearers.rs`. The client generates a token's secret and sends only its hash, so no node sees the secret before the token is used.
 
 use std::time::{Duration, Instant};
 
@@ -16,53 +17,55 @@ use crate::api::{Api, bearers};
 use crate::convert::{command, id, token, user};
 use crate::identity::join::has_changed_ca;
 
-fn shown(state: &State, reply: &Reply) -> Option<TokenInfo> {
+fn token_from_reply(state: &State, reply: &Reply) -> Option<TokenInfo> {
     let Reply::Token(id) = reply else { return None };
     state.token(*id).map(|record| token::to_proto(record, state.now()))
 }
 
-/// What the join command needs beside the token.
-fn created(state: &State, reply: &Reply) -> Option<CreateTokenResponse> {
+/// Builds the response for a new token, with the addresses and the CA's fingerprint that the join command needs.
+fn create_response(state: &State, reply: &Reply) -> Option<CreateTokenResponse> {
     let cluster = state.cluster()?;
     let pin = SpkiHash::of_certificate(&cluster.ca_cert_der.as_slice().into()).ok()?;
     let nodes = state.nodes().filter(|node| !node.removed);
     Some(CreateTokenResponse {
-        token: Some(shown(state, reply)?),
+        token: Some(token_from_reply(state, reply)?),
         cluster_id: cluster.id.to_string(),
         ca_pin: pin.0.to_vec().into(),
         join_addresses: nodes.map(|node| node.addresses.join.clone()).collect(),
     })
 }
 
-/// After a removal the cluster gets a new CA in a moment, and earlier tokens become invalid.
+/// How long the creation of a token waits for a new CA. The cluster replaces its CA shortly after a node is removed, and that invalidates
+/// earlier tokens.
 const CA_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time for the other nodes to start presenting the new CA to joiners.
-const CA_SPREADS_MS: u64 = 1000;
+/// The time that the other nodes need to start presenting the new CA on their join ports.
+const CA_PROPAGATION_MS: u64 = 1000;
 
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 fn ca_is_changing(state: &State, now: Millis) -> bool {
     state.cluster().is_some_and(|cluster| {
         let since = cluster.former_cas.last().map_or(Millis(0), |former| former.until);
-        cluster.ca_lost_at != 0 || (since <= now && now.since(since) < CA_SPREADS_MS)
+        cluster.ca_lost_at != 0 || (since <= now && now.since(since) < CA_PROPAGATION_MS)
     })
 }
 
-/// Such a caller's token would match no node, and its secret might reach the removed node.
-fn too_old() -> Rejected {
+/// The error for an old client that puts the first CA's fingerprint into every token. After a change of CA, such a token would be
+/// accepted only by the removed node, which would learn its secret.
+fn client_too_old() -> Rejected {
     let message = "this program would put the cluster's first CA into the token, and there is another one since a node was \
                    removed";
     Rejected::new(Code::VersionTooOld, message, "install the version that the nodes run")
 }
 
 impl Api {
-    /// Waits until a token created now will be valid for its whole lifetime.
-    async fn ca_settles(&self) {
-        let give_up = Instant::now() + CA_TIMEOUT;
+    /// Waits until a change of CA is complete, so that the new token is not invalidated by it.
+    async fn await_stable_ca(&self) {
+        let deadline = Instant::now() + CA_TIMEOUT;
         let is_changing = |state: &State| ca_is_changing(state, self.raft.stamped(id::now()));
-        while self.raft.read(is_changing) && Instant::now() < give_up {
-            tokio::time::sleep(LOOK).await;
+        while self.raft.read(is_changing) && Instant::now() < deadline {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -77,7 +80,7 @@ impl Api {
             return self.create_api_token(who, request).await;
         }
         let request_id = std::mem::take(&mut request.request_id);
-        self.ca_settles().await;
+        self.await_stable_ca().await;
         if request.roles.is_some() {
             self.check_finalized("a role").await?;
         } else if request.role() == Role::User
@@ -86,9 +89,9 @@ impl Api {
             request.roles = Some(user::roles_to_proto(&Roles::everywhere(UserRole::Developer)));
         }
         if !request.pins_answer && self.raft.read(has_changed_ca) {
-            return Err(too_old().into());
+            return Err(client_too_old().into());
         }
-        self.mutate(&who, &request_id, command::create_token(request), created).await
+        self.mutate(&who, &request_id, command::create_token(request), create_response).await
     }
 
     pub(crate) async fn list_tokens(
@@ -96,7 +99,7 @@ impl Api {
         _: Authorized<Administer>,
         _: ListTokensRequest,
     ) -> Result<ListTokensResponse, ApiError> {
-        self.confirmed().await?;
+        self.confirm_read().await?;
         let tokens = self.raft.read(|state| {
             let now = self.time(state);
             state
@@ -116,9 +119,9 @@ impl Api {
         if let Some(token) = Box::pin(self.revoke_api_token(&who, &request)).await? {
             return Ok(RevokeTokenResponse { token: Some(token) });
         }
-        let show = |state: &State, reply: &Reply| {
-            shown(state, reply).map(|token| RevokeTokenResponse { token: Some(token) })
+        let respond = |state: &State, reply: &Reply| {
+            token_from_reply(state, reply).map(|token| RevokeTokenResponse { token: Some(token) })
         };
-        self.mutate(&who, &request.request_id, command::revoke_token(&request), show).await
+        self.mutate(&who, &request.request_id, command::revoke_token(&request), respond).await
     }
 }

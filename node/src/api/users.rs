@@ -1,4 +1,4 @@
-//! `UserService`.
+//! `UserService`: lists and removes users, and sets their roles.
 
 use stratavore_model::command::{RemoveUser, SetRoles};
 use stratavore_model::{Command, State, UserName};
@@ -8,17 +8,17 @@ use stratavore_proto::v1::{
 };
 
 use crate::api::Api;
-use crate::api::caller::{Administer, Authorized, Know, Own};
+use crate::api::caller::{Administer, AnyUser, Authorized, Own};
 use crate::api::error::ApiError;
 use crate::convert::{id, user};
 
 impl Api {
     pub(crate) async fn list_users(
         &self,
-        who: Authorized<Know>,
+        who: Authorized<AnyUser>,
         _: ListUsersRequest,
     ) -> Result<ListUsersResponse, ApiError> {
-        self.fresh(None).await?;
+        self.prepare_read(None).await?;
         let users = self.raft.read(|state| {
             let present = state.users().filter(|record| record.is_present(state));
             present.map(|record| user::to_proto(record, who.roles(state))).collect()
@@ -42,10 +42,10 @@ impl Api {
                 .collect::<Result<_, _>>()?,
             keeps_others: request.keeps_others,
         });
-        let show = |state: &State, _: &_| {
+        let respond = |state: &State, _: &_| {
             Some(SetRolesResponse { user: Some(user::to_proto(state.user(&name)?, who.roles(state))) })
         };
-        self.mutate(&who, &request.request_id, Ok(command), show).await
+        self.mutate(&who, &request.request_id, Ok(command), respond).await
     }
 
     pub(crate) async fn remove_user(

@@ -1,4 +1,4 @@
-//! `WatchRunners`: the runners as they are, then each again whenever it changes.
+//! The `WatchRunners` call. It first streams all runners that match a filter, and then each runner again whenever it changes.
 
 use std::collections::BTreeSet;
 
@@ -12,36 +12,37 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::api::caller::{Authorized, Read};
 use crate::api::error::ApiError;
-use crate::api::{Answers, Api, STREAM_QUEUE};
+use crate::api::{Api, ResponseStream, STREAM_QUEUE};
 use crate::convert::runner;
 use crate::server::tasks::TaskKind;
 
-/// Runners per message of the first state.
+/// The most runners in one message of the full list.
 const PAGE: usize = 500;
 
-/// Batches drained into one message while the reader is slow.
+/// The most batches of applied changes that are merged into one message while the reader is slow.
 const BATCHES_MAX: usize = 256;
 
 type Item = Result<WatchRunnersResponse, ApiError>;
 
-/// Starts a watch; names in the filter are looked up once, now.
+/// Starts a watch. Names in the filter are resolved once, at the start.
 ///
 /// # Errors
-/// As [`RunnerFilter::resolve`].
+/// Fails if the filter cannot be resolved, or names something that the caller may not see.
 pub(super) fn start(
     api: &Api,
     who: Authorized<Read>,
     filter: &RunnerFilter,
     ended_after: u64,
-) -> Result<Answers<WatchRunnersResponse>, Rejected> {
+) -> Result<ResponseStream<WatchRunnersResponse>, Rejected> {
     let raft = api.raft.clone();
     let filter = raft.read(|state| filter.resolve(state)?.seen_with(state, who.roles(state)))?;
     let (out, stream) = mpsc::channel(STREAM_QUEUE);
-    // Subscribed before the first read, so that no change falls between.
+    // Subscribe before the first read, so that no change is missed.
     let changes = raft.changes();
     let ended_after = (ended_after > 0).then(|| Millis(ended_after).min(raft.read(State::now)));
-    let watch = Watch { who, changes, raft, ended_after, filter, shown: BTreeSet::new(), out: out.clone() };
-    api.fill(TaskKind::Subscription, out, watch.run());
+    let watch =
+        Watch { who, changes, raft, ended_after, filter, known_to_client: BTreeSet::new(), out: out.clone() };
+    api.spawn_stream_task(TaskKind::Subscription, out, watch.run());
     Ok(ReceiverStream::new(stream))
 }
 
@@ -50,16 +51,16 @@ struct Watch {
     raft: Handle,
     changes: broadcast::Receiver<std::sync::Arc<AppliedBatch>>,
     filter: ResolvedFilter,
-    /// Runners that had ended by then are left out of the full state.
+    /// Runners that had ended by this time are left out of the full list.
     ended_after: Option<Millis>,
-    /// What the watcher was shown and not told to forget.
-    shown: BTreeSet<RunnerId>,
+    /// The runners that were sent to the client and have not been reported as removed.
+    known_to_client: BTreeSet<RunnerId>,
     out: mpsc::Sender<Item>,
 }
 
 impl Watch {
     async fn run(mut self) {
-        if self.everything().await.is_none() {
+        if self.send_all().await.is_none() {
             return;
         }
         loop {
@@ -69,8 +70,8 @@ impl Watch {
                 Err(RecvError::Closed) => return,
             };
             let sent = match touched {
-                Some((index, runners)) => self.changed(index, &runners).await,
-                None => self.everything().await,
+                Some((index, runners)) => self.send_changes(index, &runners).await,
+                None => self.send_all().await,
             };
             if sent.is_none() {
                 return;
@@ -78,7 +79,8 @@ impl Watch {
         }
     }
 
-    /// What this batch and those queued after it touched; `None` when that is unknown.
+    /// Merges this batch with those queued after it, and returns the last Raft index and the changed runners. Returns `None` if batches
+    /// were missed or a snapshot replaced the state; the full list must then be sent again.
     fn drain(&mut self, first: &AppliedBatch) -> Option<(u64, BTreeSet<RunnerId>)> {
         let mut index = first.index;
         let mut runners: BTreeSet<RunnerId> = first.runners.iter().copied().collect();
@@ -97,21 +99,23 @@ impl Watch {
         (!jumped).then_some((index, runners))
     }
 
-    /// The whole state, in pages; `None` when the watcher is gone.
-    async fn everything(&mut self) -> Option<()> {
-        let before = std::mem::take(&mut self.shown);
+    /// Sends all matching runners, in pages. Returns `None` if the client has disconnected.
+    async fn send_all(&mut self) -> Option<()> {
+        let previously_known = std::mem::take(&mut self.known_to_client);
         let (filter, mut after) = (self.filter.ended_after(self.ended_after), None);
         loop {
             let (applied_index, (runners, more)) =
                 self.raft.read_at(|state| runner::page(&filter, state, after, PAGE));
             let last = more.is_none();
             after = more;
-            self.shown.extend(runners.iter().filter_map(|runner| runner.id.parse::<RunnerId>().ok()));
+            self.known_to_client
+                .extend(runners.iter().filter_map(|runner| runner.id.parse::<RunnerId>().ok()));
             let mut message =
                 WatchRunnersResponse { runners, applied_index, snapshot_end: last, ..Default::default() };
             if last {
                 message.ended_after_unix_ms = self.ended_after.map_or(0, |time| time.0);
-                message.removed = before.difference(&self.shown).map(ToString::to_string).collect();
+                message.removed =
+                    previously_known.difference(&self.known_to_client).map(ToString::to_string).collect();
             }
             self.send(message).await?;
             if last {
@@ -120,7 +124,7 @@ impl Watch {
         }
     }
 
-    async fn changed(&mut self, applied_index: u64, touched: &BTreeSet<RunnerId>) -> Option<()> {
+    async fn send_changes(&mut self, applied_index: u64, touched: &BTreeSet<RunnerId>) -> Option<()> {
         let raft = self.raft.clone();
         let (runners, removed) = raft.read(|state| self.difference(state, touched));
         if runners.is_empty() && removed.is_empty() {
@@ -135,7 +139,8 @@ impl Watch {
         self.out.send(Ok(message)).await.ok()
     }
 
-    /// A runner that no longer matches is shown once more, so that the watcher sees what became of it.
+    /// Returns the changed runners to send, and the ids of removed ones. A runner that was sent before is still sent when it no longer
+    /// matches, so that the client sees its new state.
     fn difference(
         &mut self,
         state: &State,
@@ -145,12 +150,12 @@ impl Watch {
         for id in touched {
             match state.runner(*id) {
                 Some(record) if self.filter.matches(record) => {
-                    self.shown.insert(*id);
+                    self.known_to_client.insert(*id);
                     runners.push(record);
                 }
-                Some(record) if self.shown.contains(id) => runners.push(record),
+                Some(record) if self.known_to_client.contains(id) => runners.push(record),
                 Some(_) => {}
-                None if self.shown.remove(id) => removed.push(id.to_string()),
+                None if self.known_to_client.remove(id) => removed.push(id.to_string()),
                 None => {}
             }
         }

@@ -1,4 +1,4 @@
-//! Conversions of messages from and to agents.
+//! Converts between the messages of a host's agent and the model. An observation is the agent's report of one runner's state.
 
 use stratavore_model::command::{HostConnect, Observation};
 use stratavore_model::host::{Fence, HostFacts};
@@ -7,7 +7,8 @@ use stratavore_proto::v1;
 
 use crate::convert::{id, runner};
 
-/// A hello as the command that its gateway proposes. Observations that cannot be read are left out and logged.
+/// Converts an agent's first message on a connection to the command that registers the connection. `gateway` is the node that the agent
+/// has connected to. Invalid observations are left out and logged.
 pub(crate) fn host_connect(host: HostId, gateway: NodeId, hello: v1::Hello) -> HostConnect {
     HostConnect {
         host,
@@ -31,7 +32,7 @@ fn facts(message: v1::HostFacts) -> HostFacts {
     }
 }
 
-/// Those of `messages` that can be read. An agent of our own build sends no others, so each is worth a warning.
+/// Converts the valid observations, and logs a warning for each other one, since a correct agent never sends those.
 pub(crate) fn observations(host: HostId, messages: Vec<v1::Observation>) -> Vec<Observation> {
     let readable = |message: v1::Observation| {
         let name = message.runner.clone();
@@ -59,7 +60,7 @@ fn observation(message: v1::Observation) -> Option<Observation> {
     })
 }
 
-/// Tells the agent what is committed, so that it may forget.
+/// Builds the message that tells an agent which observations are committed, so that it can stop sending them.
 pub(crate) fn observed_ack(keys: impl IntoIterator<Item = ObservedKey>) -> v1::ObservedAck {
     let key = |key: ObservedKey| v1::ObservedKey {
         runner: key.runner.to_string(),

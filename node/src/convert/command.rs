@@ -1,4 +1,4 @@
-//! API requests -> commands.
+//! Converts API requests to the commands that are proposed to Raft.
 
 use stratavore_model::command::{
     AdoptRunner, CordonHost, CreateProject, CreateToken, Joiner, Kill, LAUNCH_COUNT_MAX, LabelHost, Launch,
@@ -43,7 +43,7 @@ pub fn set_quota(request: &v1::SetQuotaRequest) -> Result<Command, Rejected> {
     }
 }
 
-/// Fills in the runner ids; apply checks that they are free.
+/// Converts a launch and generates random ids for its runners. The state machine checks that they are unused.
 pub fn launch(request: v1::LaunchRunnersRequest) -> Result<Command, Rejected> {
     launch_of(request).map(Command::Launch)
 }
@@ -67,7 +67,7 @@ pub(crate) fn launch_of(request: v1::LaunchRunnersRequest) -> Result<Launch, Rej
     })
 }
 
-/// Several runners get numbers after the name.
+/// Parses the name of a launch. Several runners get a number appended, so "all" is a problem only for a single one.
 fn runner_name(name: &str, count: usize) -> Result<Option<RunnerName>, Rejected> {
     if name == "all" && count == 1 {
         let message = "a runner cannot have the name \"all\": to kill, that word means every runner";
@@ -136,7 +136,8 @@ pub fn revoke_token(request: &v1::RevokeTokenRequest) -> Result<Command, Rejecte
     Ok(Command::RevokeToken(RevokeToken { id: id::parse("token_id", &request.token_id)? }))
 }
 
-/// A join: `secret_sha256` and `spki` were computed from the request by the caller.
+/// Converts a request to join the cluster with a token. The caller has computed the hash of the token's secret and the hash of the
+/// joiner's public key (`spki`).
 pub fn redeem(
     request: v1::JoinRequest,
     secret_sha256: [u8; 32],

@@ -1,4 +1,4 @@
-//! Conversions of placement constraints and countable resources.
+//! Converts a launch's placement constraints, and the amounts of countable resources such as GPUs, between API messages and the model.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,7 +46,7 @@ fn condition(text: &str) -> Result<Condition, Rejected> {
     })
 }
 
-/// A resource that was removed is shown while runners hold some of it.
+/// Returns the total and the used amount of each resource. A resource that was removed is still listed while runners use some of it.
 pub(crate) fn uses(all: &Amounts, used: &Amounts) -> BTreeMap<String, v1::ResourceUse> {
     let of = |name: &String| {
         let [total, used] = [all, used].map(|amounts| amounts.get(name).copied().unwrap_or(0));
@@ -55,6 +55,7 @@ pub(crate) fn uses(all: &Amounts, used: &Amounts) -> BTreeMap<String, v1::Resour
     all.keys().chain(used.keys()).map(of).collect()
 }
 
+/// Returns the use of the resources that belong to the whole cluster and not to one host.
 pub(crate) fn shared(state: &State) -> BTreeMap<String, v1::ResourceUse> {
     uses(state.shared_resources(), state.shared_in_use())
 }

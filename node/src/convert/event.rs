@@ -1,4 +1,4 @@
-//! Events.
+//! Converts recorded events to API messages.
 
 use stratavore_model::State;
 use stratavore_model::event::RecordedEvent;
@@ -22,7 +22,7 @@ pub(crate) fn to_proto(event: &RecordedEvent) -> v1::Event {
     }
 }
 
-/// Events hold ids only; the state knows the names.
+/// Fills in the names of the events' runners from the state, since events store only ids.
 pub(crate) fn name_runners(events: &mut [v1::Event], state: &State) {
     for event in events {
         if let Some(runner) = event.runner.parse().ok().and_then(|id| state.runner(id)) {

@@ -1,4 +1,4 @@
-//! Why a runner is where it is.
+//! Builds the response of `stratavore explain`, in which the scheduler says why a runner is on its host or why it waits.
 
 use stratavore_model::runner::RunnerRecord;
 use stratavore_model::{Millis, State};
@@ -26,7 +26,7 @@ pub(crate) fn to_proto(record: &RunnerRecord, state: &State, now: Millis) -> v1:
     }
 }
 
-/// Why, in one sentence.
+/// Returns only the one-sentence summary of the explanation.
 pub(crate) fn summary(record: &RunnerRecord, state: &State, now: Millis) -> String {
     stratavore_scheduler::explain(&View::of(state), record.id, now.max(state.now()))
         .map(|why| why.summary)

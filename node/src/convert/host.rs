@@ -1,4 +1,4 @@
-//! Hosts.
+//! Converts hosts to API messages.
 
 use stratavore_model::State;
 use stratavore_model::host::{HostRecord, HostState};
@@ -6,7 +6,8 @@ use stratavore_proto::v1;
 
 use crate::convert::{constraints, id};
 
-/// `lease_ms_left`: what the leader's renewal table says; `None` = unbounded or not connected.
+/// Converts a host. `lease_ms_left` is how long the host still counts as present without further contact, as the leader reports it. It is
+/// `None` if that time is unlimited or unknown.
 pub(crate) fn to_proto(
     record: &HostRecord,
     state: &State,

@@ -1,4 +1,5 @@
-//! Ids and times: parsed with errors that name the field, or generated from the system's randomness and clock.
+//! Parses ids with errors that name the request field, converts ids and times between API messages and the model, and reads the system's
+//! clock and random source.
 
 use std::str::FromStr;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -7,7 +8,8 @@ use stratavore_model::{Epoch, EventId, IdError, Millis, Rejected};
 use stratavore_proto::v1;
 use uuid::Uuid;
 
-/// Wall time now, for the entry that is about to be proposed (P4: apply keeps it monotone).
+/// Returns the wall-clock time, which goes into proposed entries. It may jump back; the state machine keeps the cluster's time monotonic
+/// (rule P4 in docs/protocol.md).
 pub(crate) fn now() -> Millis {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Millis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
@@ -18,28 +20,28 @@ pub(crate) fn now() -> Millis {
 #[error("the system gave no random bytes: {0}")]
 pub(crate) struct NoRandomness(String);
 
-/// Random bytes of the operating system.
+/// Returns random bytes from the operating system.
 ///
 /// # Errors
-/// [`NoRandomness`].
+/// Fails if the system's random source does.
 pub(crate) fn random<const N: usize>() -> Result<[u8; N], NoRandomness> {
     let mut bytes = [0; N];
     getrandom::fill(&mut bytes).map_err(|error| NoRandomness(error.to_string()))?;
     Ok(bytes)
 }
 
-/// A field that must be a name or id.
+/// Parses a request field that holds a name or an id.
 ///
 /// # Errors
-/// `bad_name` with the field.
+/// Returns `bad_name`, with the name of the field.
 pub(crate) fn parse<T: FromStr<Err = IdError>>(field: &str, text: &str) -> Result<T, Rejected> {
     text.parse().map_err(|error| Rejected::bad_name(field, &error))
 }
 
-/// As [`parse`]; empty means that the caller leaves the choice to the cluster.
+/// Like [`parse`], but an empty field gives `None`.
 ///
 /// # Errors
-/// As [`parse`].
+/// Fails like [`parse`].
 pub(crate) fn parse_optional<T: FromStr<Err = IdError>>(
     field: &str,
     text: &str,
@@ -47,10 +49,10 @@ pub(crate) fn parse_optional<T: FromStr<Err = IdError>>(
     if text.is_empty() { Ok(None) } else { parse(field, text).map(Some) }
 }
 
-/// The idempotency key of a mutation.
+/// Parses the id with which a repeated request takes effect only once.
 ///
 /// # Errors
-/// `bad_argument` when it is missing or not a uuid.
+/// Returns `bad_argument` if it is missing or not a UUID.
 pub(crate) fn request_id(text: &str) -> Result<Uuid, Rejected> {
     let next = "send a fresh uuid v7 per request, and the same one again when you retry it";
     if text.is_empty() {
@@ -62,10 +64,10 @@ pub(crate) fn request_id(text: &str) -> Result<Uuid, Rejected> {
     })
 }
 
-/// SHA-256 as bytes of a message.
+/// Converts a request field to a SHA-256 hash.
 ///
 /// # Errors
-/// `bad_argument` when the length is not 32.
+/// Returns `bad_argument` if it does not have 32 bytes.
 pub(crate) fn digest(field: &str, bytes: &[u8]) -> Result<[u8; 32], Rejected> {
     bytes.try_into().map_err(|_| {
         Rejected::bad_argument(field, format!("{field} has {} bytes, a SHA-256 has 32", bytes.len()), "")
@@ -88,12 +90,12 @@ pub(crate) fn event_id_of(message: v1::EventId) -> EventId {
     EventId { incarnation: message.incarnation, index: message.index, ordinal: message.ordinal }
 }
 
-/// Milliseconds as messages carry them; beyond the year 292 million they saturate.
+/// Converts a time to the signed milliseconds of API messages, saturating at `i64::MAX`.
 pub(crate) fn millis(at: Millis) -> i64 {
     i64::try_from(at.0).unwrap_or(i64::MAX)
 }
 
-/// As [`millis`], 0 for "not known yet".
+/// Like [`millis`], with 0 for `None`.
 pub(crate) fn millis_or_zero(at: Option<Millis>) -> i64 {
     at.map_or(0, millis)
 }

@@ -1,9 +1,9 @@
-//! Identities of certificates <-> actors of the model.
+//! Converts between the identity in a certificate and the model's [`Actor`], which is a user, a host, a node or the system itself.
 
 use stratavore_certs::Identity;
 use stratavore_model::{Actor, ClusterId, NodeId};
 
-/// The actor of a certificate's identity. Never `None` for one that the handshake has verified: the rules are the same.
+/// Returns the actor for a certificate's identity. It is never `None` after a TLS handshake, which checks names by the same rules.
 pub(crate) fn actor(identity: &Identity) -> Option<Actor> {
     match identity {
         Identity::Node { id, .. } => Some(Actor::Node(NodeId(*id))),
@@ -12,7 +12,7 @@ pub(crate) fn actor(identity: &Identity) -> Option<Actor> {
     }
 }
 
-/// What a certificate for `actor` says; the system has none.
+/// Returns the identity to write into a certificate for `actor`, or `None` for the system, which has no certificate.
 pub(crate) fn identity(cluster: ClusterId, actor: &Actor) -> Option<Identity> {
     let cluster = cluster.to_string();
     match actor {

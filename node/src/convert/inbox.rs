@@ -1,4 +1,4 @@
-//! Questions and policies as the API shows them.
+//! Converts the questions that sessions ask people, and the policies that answer them automatically, to API messages.
 
 use stratavore_model::State;
 use stratavore_model::inbox::{ALLOW, DENY, PolicyRecord, QuestionRecord, TERMINAL};

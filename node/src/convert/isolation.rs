@@ -1,10 +1,11 @@
-//! Conversions of isolation: which user account a runner runs as on its host.
+//! Converts a runner's isolation between API messages and the model. With `Process` it runs under the agent's Unix account, and with
+//! `User` under an account of the person who launched it.
 
 use stratavore_model::isolation::ALWAYS_FEATURE;
 use stratavore_model::{HostRecord, Isolation, Rejected, RunnerSpec};
 use stratavore_proto::v1;
 
-/// `process` is left unspecified, so that a spec that is sent back takes what its project requires by then.
+/// Converts `Process` to "unspecified", so that a client can launch a returned spec again even if the project has come to require more.
 pub(crate) const fn to_proto(isolation: Isolation) -> i32 {
     match isolation {
         Isolation::Process => v1::Isolation::Unspecified as i32,
@@ -12,13 +13,13 @@ pub(crate) const fn to_proto(isolation: Isolation) -> i32 {
     }
 }
 
-/// What a runner has on its host, which may be more than was asked for.
+/// Returns the isolation that a runner actually has, which is more than it asked for if its host always isolates.
 pub(crate) fn in_effect(spec: &RunnerSpec, host: Option<&HostRecord>) -> i32 {
     let always = host.is_some_and(|host| host.features.iter().any(|feature| feature == ALWAYS_FEATURE));
     to_proto(spec.isolation.max(always.into()))
 }
 
-/// None if it is unspecified.
+/// Parses the enum number in `field`. Returns `None` if it is "unspecified".
 pub(crate) fn of(field: &str, number: i32) -> Result<Option<Isolation>, Rejected> {
     match v1::Isolation::try_from(number) {
         Ok(v1::Isolation::Unspecified) => Ok(None),

@@ -1,5 +1,6 @@
-//! Wire messages <-> model, in this directory and nowhere else. All nondeterminism (time, ids) is filled in here,
-//! so that apply is the same on every node. Refusals of malformed fields are the model's own.
+//! Converts between protobuf messages and the model's types; no other module does that. Times and random ids are filled in here, before a
+//! command is proposed, so that applying it gives the same result on every node. A malformed field is reported with the model's
+//! `Rejected` error.
 
 pub(crate) mod agent;
 pub(crate) mod command;

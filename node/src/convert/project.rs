@@ -1,4 +1,4 @@
-//! Projects, their quotas and their file.
+//! Converts projects, their quotas, and the settings of their `.stratavore.yaml` file between API messages and the model.
 
 use stratavore_model::project::ProjectRecord;
 use stratavore_model::quota::{self, Resource};
@@ -10,14 +10,16 @@ use crate::convert::id;
 
 pub(crate) fn to_proto(record: &ProjectRecord, state: &State) -> v1::Project {
     let (name, file) = (&record.name, record.file.as_deref().cloned().unwrap_or_default());
-    let [slots, cpu_milli, memory_bytes] = state.reserved(name).map(narrow);
-    let runners = narrow(state.quota_use(Some(name))[Resource::Runners as usize]);
-    let mut own = quotas(state, "project", Some(name), record.quotas());
-    // The runner quota's places are taken at admission.
-    own.iter_mut().take(1).for_each(|runners| runners.used = state.admitted(name).into());
-    own.extend(tokens(state, "project", &format!("project:{name}")));
-    own.extend(quotas(state, "file", Some(name), file.quotas));
-    own.extend(tokens(state, "file", &quota::file_scope(name.as_str())).filter(|_| file.tokens_per_day > 0));
+    let [slots, cpu_milli, memory_bytes] = state.reserved(name).map(saturating_u64);
+    let runners = saturating_u64(state.quota_use(Some(name))[Resource::Runners as usize]);
+    let mut all_quotas = quotas(state, "project", Some(name), record.quotas());
+    // A runner counts against the project's runner quota, the first in the list, from its admission on, even before it has a host.
+    all_quotas.iter_mut().take(1).for_each(|runners| runners.used = state.admitted(name).into());
+    all_quotas.extend(token_quota(state, "project", &format!("project:{name}")));
+    all_quotas.extend(quotas(state, "file", Some(name), file.quotas));
+    all_quotas.extend(
+        token_quota(state, "file", &quota::file_scope(name.as_str())).filter(|_| file.tokens_per_day > 0),
+    );
     v1::Project {
         name: record.name.to_string(),
         path: record.path.clone(),
@@ -30,7 +32,7 @@ pub(crate) fn to_proto(record: &ProjectRecord, state: &State) -> v1::Project {
         created_at_unix_ms: id::millis(record.created_at),
         time_zone: record.time_zone.clone(),
         description: file.description,
-        quotas: own,
+        quotas: all_quotas,
         reserved: Some(v1::Resources { runners, slots, cpu_milli, memory_bytes }),
     }
 }
@@ -38,12 +40,12 @@ pub(crate) fn to_proto(record: &ProjectRecord, state: &State) -> v1::Project {
 pub(crate) fn global_quotas(state: &State) -> Vec<v1::Quota> {
     quotas(state, GLOBAL, None, state.global_quotas())
         .into_iter()
-        .chain(tokens(state, GLOBAL, GLOBAL))
+        .chain(token_quota(state, GLOBAL, GLOBAL))
         .collect()
 }
 
 fn quotas(state: &State, scope: &str, project: Option<&ProjectName>, limits: Quotas) -> Vec<v1::Quota> {
-    let used = state.quota_use(project).map(narrow);
+    let used = state.quota_use(project).map(saturating_u64);
     let quota = |it: Resource| v1::Quota {
         name: it.name().into(),
         scope: scope.into(),
@@ -53,8 +55,8 @@ fn quotas(state: &State, scope: &str, project: Option<&ProjectName>, limits: Quo
     Resource::ALL.into_iter().map(quota).filter(|quota| quota.limit > 0).collect()
 }
 
-fn tokens(state: &State, scope: &str, of_budget: &str) -> Option<v1::Quota> {
-    let budget = quota::tokens_per_day(state, of_budget)?;
+fn token_quota(state: &State, scope: &str, budget_scope: &str) -> Option<v1::Quota> {
+    let budget = quota::tokens_per_day(state, budget_scope)?;
     Some(v1::Quota {
         name: quota::TOKENS_PER_DAY.into(),
         scope: scope.into(),
@@ -63,7 +65,7 @@ fn tokens(state: &State, scope: &str, of_budget: &str) -> Option<v1::Quota> {
     })
 }
 
-fn narrow(sum: u128) -> u64 {
+fn saturating_u64(sum: u128) -> u64 {
     sum.try_into().unwrap_or(u64::MAX)
 }
 
@@ -93,10 +95,11 @@ pub(crate) fn file_of(file: v1::ProjectFile) -> ProjectFile {
     }
 }
 
-/// The section `claude`, as the variables that Claude Code reads.
+/// Returns the file's section `claude` as the environment variables that Claude Code reads.
 pub(crate) fn variables(file: &ProjectFile) -> impl Iterator<Item = v1::EnvVar> {
     let model = Some(file.model.clone()).filter(|model| !model.is_empty());
-    let most = Some(file.max_tokens).filter(|most| *most > 0).map(|most| most.to_string());
-    let all = [("ANTHROPIC_MODEL", model), ("CLAUDE_CODE_MAX_OUTPUT_TOKENS", most)];
+    let max_tokens =
+        Some(file.max_tokens).filter(|max_tokens| *max_tokens > 0).map(|max_tokens| max_tokens.to_string());
+    let all = [("ANTHROPIC_MODEL", model), ("CLAUDE_CODE_MAX_OUTPUT_TOKENS", max_tokens)];
     all.into_iter().filter_map(|(name, value)| Some(v1::EnvVar { name: name.into(), value: value? }))
 }

@@ -1,4 +1,7 @@
-//! Runners: what was asked for, what is known, and what a host needs to start one.
+//! Converts runners and their specs between API messages and the model, and builds the request with which a host starts a runner.
+//!
+//! An epoch identifies one start of a runner. When a host loses contact with the cluster, a runner with the policy `keep` runs on, and
+//! one with `stop` is stopped after a time called its hold.
 
 use stratavore_model::limits::spec_bytes;
 use stratavore_model::query::{ResolvedFilter, RunnerFilter};
@@ -10,7 +13,7 @@ use stratavore_proto::v1;
 
 use crate::convert::{constraints, id, isolation, project, session};
 
-/// A runner as the API shows it.
+/// Converts a runner to its API message.
 pub(crate) fn to_proto(record: &RunnerRecord, state: &State) -> v1::Runner {
     let shown = record.shown_state();
     let host = record.host.and_then(|host| state.host(host));
@@ -59,10 +62,10 @@ pub(crate) fn to_proto(record: &RunnerRecord, state: &State) -> v1::Runner {
     }
 }
 
-/// Commands and environments in one page: gRPC clients take 4 MiB unless they are told otherwise.
+/// The size limit for the commands and environments in one page. gRPC clients accept 4 MiB per message by default.
 const PAGE_BYTES_MAX: usize = 2 << 20;
 
-/// At most `size` runners after `after`, and the last of them if more follow.
+/// Returns at most `size` runners with ids above `after`, and the id of the last one if more follow.
 pub(crate) fn page(
     filter: &ResolvedFilter,
     state: &State,
@@ -80,22 +83,23 @@ pub(crate) fn page(
     (page.iter().map(|record| to_proto(record, state)).collect(), last)
 }
 
-/// For an answer that has no pages: after its first megabytes, long commands are cut to their program.
+/// Converts runners for a response that has no pages. Once their specs exceed 32 MiB in total, each further large one loses its arguments
+/// and environment.
 pub(crate) fn many<'a>(
     records: impl IntoIterator<Item = &'a RunnerRecord>,
     state: &State,
 ) -> Vec<v1::Runner> {
     let mut bytes = 0;
-    let show = |record: &RunnerRecord| {
-        let (mut shown, own) = (to_proto(record, state), spec_bytes(&record.spec));
-        bytes += own;
-        if let Some(spec) = shown.spec.as_mut().filter(|_| bytes > 16 * PAGE_BYTES_MAX && own > 1024) {
+    let convert = |record: &RunnerRecord| {
+        let (mut shown, size) = (to_proto(record, state), spec_bytes(&record.spec));
+        bytes += size;
+        if let Some(spec) = shown.spec.as_mut().filter(|_| bytes > 16 * PAGE_BYTES_MAX && size > 1024) {
             spec.command = spec.command.iter().take(1).cloned().chain(["…".into()]).collect();
             spec.env = Vec::new();
         }
         shown
     };
-    records.into_iter().map(show).collect()
+    records.into_iter().map(convert).collect()
 }
 
 fn start_to_proto(start: &LastStart, state: &State) -> v1::LastStart {
@@ -106,15 +110,16 @@ fn start_to_proto(start: &LastStart, state: &State) -> v1::LastStart {
     }
 }
 
-/// The hold that it was placed with; before placement the requested one, else the cluster's.
+/// Returns the hold that was fixed at placement. Before that, returns the requested hold or else the cluster's default.
 fn hold_ms(record: &RunnerRecord, state: &State) -> u64 {
     let default = || state.cluster().map_or(0, |cluster| cluster.lease.hold_ms);
     let fixed = [record.hold_ms, record.spec.hold_ms].into_iter().find(|ms| *ms != 0);
     fixed.unwrap_or_else(default)
 }
 
-/// For a placed runner, the policy that its host can enforce (P11); before that, the requested one. Temporary exceptions, a first start
-/// (P10) or a host that is still alone (P13), are not shown.
+/// Returns the requested policy until the runner is placed, and then the one that its host can enforce (rule P11 in docs/protocol.md).
+/// Temporary exceptions are not shown: those before the runner is known to have started (rule P10), and while the cluster has only one
+/// host (rule P13).
 fn policy(record: &RunnerRecord) -> OnDisconnect {
     if record.host.is_some() { record.on_disconnect } else { record.spec.on_disconnect }
 }
@@ -126,7 +131,7 @@ const fn on_disconnect(policy: OnDisconnect) -> v1::OnDisconnect {
     }
 }
 
-/// The overlay's reason when it is what people see.
+/// Returns why the runner is lost if it is shown as lost, and otherwise the reason for its stored state.
 fn reason(record: &RunnerRecord) -> String {
     match (record.shown_state(), record.lost) {
         (ShownState::Lost, Some(lost)) => lost.as_str().to_owned(),
@@ -151,10 +156,10 @@ fn stored_state(state: RunnerState) -> v1::RunnerState {
     shown_state(ShownState::from(state))
 }
 
-/// Which runners a request means; no filter = all live ones.
+/// Converts a request's filter. No filter selects all runners that have not ended.
 ///
 /// # Errors
-/// `bad_argument` or `bad_name` with the field.
+/// Returns `bad_argument` or `bad_name`, with the name of the field.
 pub fn filter_of(message: Option<v1::RunnerFilter>) -> Result<RunnerFilter, Rejected> {
     let message = message.unwrap_or_default();
     Ok(RunnerFilter {
@@ -209,7 +214,8 @@ pub(crate) fn spec_to_proto(spec: &RunnerSpec) -> v1::RunnerSpec {
     }
 }
 
-/// For a host only: what the project's file sets, the secrets of a person in the project, and what the launch asked for. The last wins.
+/// Returns a runner's environment: the variables from the project's file, the person's and the project's secrets, and the variables of
+/// the launch. Later entries override earlier ones. It contains secrets, so it may be sent only to a host.
 pub(crate) fn environment(
     state: &State,
     person: &Actor,
@@ -226,10 +232,10 @@ fn env_to_proto(spec: &RunnerSpec) -> Vec<v1::EnvVar> {
     spec.env.iter().map(|(name, value)| v1::EnvVar { name: name.clone(), value: value.clone() }).collect()
 }
 
-/// What a launch asks for. Bounds are apply's to check; only what the model cannot express is refused here.
+/// Converts the spec of a launch. Only values that the model cannot represent are refused here; the state machine checks the limits.
 ///
 /// # Errors
-/// `bad_argument` for unknown enum numbers.
+/// Returns `bad_argument` for an unknown enum number.
 pub(crate) fn spec_of(message: v1::RunnerSpec) -> Result<RunnerSpec, Rejected> {
     Ok(RunnerSpec {
         command: message.command,
@@ -289,7 +295,8 @@ pub(super) fn unknown_choice(field: &str, number: i32) -> Rejected {
     )
 }
 
-/// Everything a host needs to start one epoch (P10: the start request carries the host epoch).
+/// Builds the request that starts a runner on a host. `host_epoch` identifies the host's current admission to the cluster, so that a host
+/// that was cut off and readmitted can ignore an outdated request (rule P10).
 pub(crate) fn start(
     record: &RunnerRecord,
     state: &State,
@@ -352,7 +359,7 @@ pub(crate) fn exit_of(message: v1::Exit) -> Exit {
     }
 }
 
-/// A state as a host reports it; `None` for those that no host can report.
+/// Converts a state that a host has reported. Returns `None` for states that only the cluster assigns, and for unknown numbers.
 pub(crate) fn reported_state(number: i32) -> Option<RunnerState> {
     match v1::RunnerState::try_from(number).ok()? {
         v1::RunnerState::Starting => Some(RunnerState::Starting),
@@ -410,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn no_host_can_report_a_queue_or_an_overlay() {
+    fn a_host_cannot_report_pending_or_lost() {
         for state in [v1::RunnerState::Pending, v1::RunnerState::Lost, v1::RunnerState::Unspecified] {
             assert_eq!(reported_state(state as i32), None);
         }

@@ -1,4 +1,4 @@
-//! Sessions.
+//! Converts sessions, their specs and their summaries between API messages and the model.
 
 use stratavore_model::session::{self, Origin, Point, Summary, Workspace};
 use stratavore_model::{Rejected, SessionRecord, SessionSpec, State};
@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use crate::convert::{id, runner};
 
-/// Both ways, since the fields have the same names.
+/// Generates the conversions of a summary in both directions, since the fields have the same names.
 macro_rules! summary {
     ($($field:ident),*) => {
         pub(crate) fn summary_of(message: v1::SessionSummary) -> Summary {
@@ -26,9 +26,10 @@ summary! {
     left_out, tree, port, problem, apart, closed, attached, task
 }
 
-/// A session as the API shows it; `found` if the state does not have it.
+/// Converts a session to its API message. Its state is `found` if it exists only in the session store and not in the replicated state.
 pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
     let owner = record.owner(state);
+    // The owner is the session's current runner. Without one, show the host on which the session last ran.
     let host = owner.and_then(|owner| owner.host).or_else(|| record.joint.map(|joint| joint.host));
     v1::Session {
         id: record.id.to_string(),

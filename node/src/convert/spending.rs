@@ -1,4 +1,4 @@
-//! Usage, budgets and limits.
+//! Converts usage reports, budgets and the rate limits of model providers between protobuf messages and the model.
 
 use stratavore_model::spending::{
     self, Allowance, Ask, Budget, Cost, Item, Limit, LimitWindow, Meter, Reading, SHARED_WAIT_MS, Total,
@@ -31,7 +31,7 @@ pub(crate) fn budget(budget: &Budget) -> v1::Budget {
     }
 }
 
-/// Omits what has expired at `now`.
+/// Converts a provider's rate limit, leaving out the parts that have expired at `now`.
 pub(crate) fn limit(limit: &Limit, now: Millis) -> v1::RateLimit {
     let windows = limit.windows.iter().filter(|window| window.resets_at.0 == 0 || window.resets_at > now);
     let window = |it: &LimitWindow| v1::RateWindow {
@@ -48,6 +48,8 @@ pub(crate) fn limit(limit: &Limit, now: Millis) -> v1::RateLimit {
     }
 }
 
+/// Builds the message that tells a host how much a session may still spend, and how long it must wait for its provider's rate limits.
+/// `meter` is the record of that session's spending. Times in the message are relative to `now`.
 pub(crate) fn terms(state: &State, now: Millis, meter: &Meter) -> v1::SpendingTerms {
     let allowance = |it: Allowance| v1::Allowance {
         usd: it.unit == Unit::MicroUsd,

@@ -1,4 +1,4 @@
-//! Join tokens (never their secrets).
+//! Converts join tokens, which admit a new node, host or user, to API messages. The messages never contain a token's secret.
 
 use stratavore_model::identity::Role;
 use stratavore_model::role::ADMIN;
@@ -35,7 +35,7 @@ const fn role(role: Role) -> v1::Role {
 }
 
 /// # Errors
-/// `bad_argument` when it is missing or unknown.
+/// Returns `bad_argument` if the role is missing, unknown, or not that of a join token.
 pub(crate) fn role_of(number: i32) -> Result<Role, Rejected> {
     match v1::Role::try_from(number) {
         Ok(v1::Role::Node) => Ok(Role::Node),

@@ -1,4 +1,4 @@
-//! People and their roles.
+//! Converts users and their roles between API messages and the model.
 
 use stratavore_model::role::{Roles, UserRole};
 use stratavore_model::{Rejected, UserRecord};
@@ -6,7 +6,7 @@ use stratavore_proto::v1;
 
 use crate::convert::id;
 
-/// The user as a caller with the roles `caller` may see them.
+/// Converts a user, leaving out roles in projects that a caller with the roles `caller` may not see.
 pub(crate) fn to_proto(record: &UserRecord, caller: &Roles) -> v1::User {
     let mut roles = record.roles().clone();
     roles.projects.retain(|project, _| caller.has(UserRole::Viewer, Some(project)));

@@ -1,4 +1,5 @@
-//! gRPC calls that a host's agent has taken from one of its runners. The list below is all that a runner can reach.
+//! Handles the gRPC calls that a runner makes without a login. The runner sends them to its host's agent, which forwards them to a node
+//! and states which runner made them. A runner can reach only the methods that [`dispatch`] lists.
 
 use prost::Message;
 use stratavore_model::{HostId, Rejected};
@@ -23,24 +24,25 @@ pub(crate) async fn answer(api: &Api, host: HostId, call: RunnerCall) -> RunnerA
 }
 
 async fn dispatch(api: &Api, host: HostId, call: RunnerCall) -> Result<Vec<u8>, ApiError> {
-    let caller = api.vouch(host, &call.runner, id::epoch_of(call.epoch.unwrap_or_default())).await?;
+    let caller =
+        api.authenticate_runner(host, &call.runner, id::epoch_of(call.epoch.unwrap_or_default())).await?;
     let unreadable = |error: prost::DecodeError| {
         Rejected::bad_argument("request", error.to_string(), "update stratavore on the host")
     };
-    macro_rules! with {
+    macro_rules! call_api {
         ($function:ident) => {{
             let request = Message::decode(call.request).map_err(unreadable)?;
             Ok(Box::pin(api.$function(caller, request)).await?.encode_to_vec())
         }};
     }
     match call.path.strip_prefix("/stratavore.v1.").unwrap_or_default() {
-        "ProjectService/ListProjects" => with!(list_projects_for),
-        "RunnerService/LaunchRunners" => with!(launch_runners_for),
-        "RunnerService/KillRunners" => with!(kill_runners_for),
-        "SessionService/ListSessions" => with!(list_sessions_for),
-        "SessionService/GetSession" => with!(get_session_for),
-        "SessionService/UseStore" => with!(use_store_for),
-        "TerminalService/SendInput" => with!(send_input_for),
+        "ProjectService/ListProjects" => call_api!(list_projects_for),
+        "RunnerService/LaunchRunners" => call_api!(launch_runners_for),
+        "RunnerService/KillRunners" => call_api!(kill_runners_for),
+        "SessionService/ListSessions" => call_api!(list_sessions_for),
+        "SessionService/GetSession" => call_api!(get_session_for),
+        "SessionService/UseStore" => call_api!(use_store_for),
+        "TerminalService/SendInput" => call_api!(send_input_for),
         other => Err(needs_login(&format!("call {}", other.escape_debug())).into()),
     }
 }

@@ -1,5 +1,5 @@
-//! Middleware in front of every service of the API port: requires a known caller, and gives a call to an unknown method an answer that
-//! says so.
+//! Middleware in front of every gRPC service of the API port. It refuses callers that may not use the API at all, and adds an explanation
+//! to the error for an unknown method.
 
 use std::task::{Context, Poll};
 
@@ -12,10 +12,10 @@ use crate::api::error::ApiError;
 use crate::identity::admission::Peer;
 use crate::listen::stream::ConnectionInfo;
 
-/// Who has called, as the connection has proved.
+/// Returns the identity that the caller proved in the TLS handshake.
 ///
 /// # Errors
-/// The connection brought no identity.
+/// Fails if the connection has no client certificate.
 pub(crate) fn caller(extensions: &http::Extensions) -> Result<&Peer, ApiError> {
     let connection = extensions.get::<ConnectionInfo>();
     let peer = connection.and_then(|connection| connection.peer.as_ref());
@@ -58,19 +58,19 @@ where
             return Box::pin(std::future::ready(Ok(Status::from(error).into_http())));
         }
         let uri = request.uri().clone();
-        let answer = self.inner.call(request);
+        let response = self.inner.call(request);
         Box::pin(async move {
-            let answer = answer.await?;
-            Ok(if is_unknown(&answer) { no_method(uri.path()).into_http() } else { answer })
+            let response = response.await?;
+            Ok(if is_unknown(&response) { no_method(uri.path()).into_http() } else { response })
         })
     }
 }
 
-/// Whether this is tonic's answer for an unknown method: a code without a message. Our own refusals say what to do.
-fn is_unknown(answer: &http::Response<Body>) -> bool {
-    let says = |name: &str| answer.headers().get(name);
-    let code = says("grpc-status").and_then(|code| code.to_str().ok()?.parse().ok());
-    code.is_some_and(|code| Code::from_i32(code) == Code::Unimplemented) && says("grpc-message").is_none()
+/// Whether this is tonic's response for an unknown method, which has a code but no message. The API's own errors always have a message.
+fn is_unknown(response: &http::Response<Body>) -> bool {
+    let header = |name: &str| response.headers().get(name);
+    let code = header("grpc-status").and_then(|code| code.to_str().ok()?.parse().ok());
+    code.is_some_and(|code| Code::from_i32(code) == Code::Unimplemented) && header("grpc-message").is_none()
 }
 
 fn no_method(path: &str) -> Status {
@@ -89,22 +89,25 @@ mod tests {
         request
     }
 
-    /// The code and message that a call gets from services that have no method at all.
+    /// Sends the request through the guard to a server without any methods, and returns the status code and message.
     async fn refusal(request: http::Request<Body>) -> (Code, String) {
         let services = tonic::service::Routes::builder().routes().prepare();
-        let answer = GuardLayer.layer(services).call(request).await.unwrap();
-        let status = Status::from_header_map(answer.headers()).unwrap();
+        let response = GuardLayer.layer(services).call(request).await.unwrap();
+        let status = Status::from_header_map(response.headers()).unwrap();
         (status.code(), status.message().to_owned())
     }
 
     #[tokio::test]
-    async fn strangers_hosts_and_unknown_methods_are_told() {
+    async fn anonymous_callers_hosts_and_unknown_methods_get_an_explanation() {
         let path = "/stratavore.v1.RunnerService/Nope";
-        let (code, said) = refusal(request(path, None)).await;
-        assert!(code == Code::Unauthenticated && said.contains("no identity"), "{code} {said}");
-        let (code, said) = refusal(request(path, Some("host/0123456789"))).await;
-        assert!(code == Code::PermissionDenied && said.contains("may not use the API"), "{code} {said}");
-        let (code, said) = refusal(request(path, Some("user/alice"))).await;
-        assert!(code == Code::Unimplemented && said.contains("Nope is not a method"), "{code} {said}");
+        let (code, message) = refusal(request(path, None)).await;
+        assert!(code == Code::Unauthenticated && message.contains("no identity"), "{code} {message}");
+        let (code, message) = refusal(request(path, Some("host/0123456789"))).await;
+        assert!(
+            code == Code::PermissionDenied && message.contains("may not use the API"),
+            "{code} {message}"
+        );
+        let (code, message) = refusal(request(path, Some("user/alice"))).await;
+        assert!(code == Code::Unimplemented && message.contains("Nope is not a method"), "{code} {message}");
     }
 }

@@ -1,4 +1,5 @@
-//! The gRPC servers of the three TLS ports, with HTTP/2 limits suited to their peers.
+//! The gRPC servers of a node's three TLS ports, each with its own HTTP/2 limits: the API port, the Raft port for other nodes, and the
+//! join port, where new members exchange a token for a certificate.
 
 pub(crate) mod from_runner;
 mod guard;
@@ -27,16 +28,16 @@ use crate::listen::accept::Incoming;
 use crate::listen::stream::ConnectionInfo;
 use crate::web::Web;
 
-/// Calls in flight on one connection; more wait in the client.
+/// The most concurrent calls on one connection. Further calls wait in the client.
 pub(crate) const STREAMS_MAX: u32 = 256;
-/// Calls in flight on an unauthenticated connection: it has one thing to ask.
+/// The most concurrent calls on the join port, whose clients are not authenticated and need only one call.
 const JOIN_STREAMS_MAX: u32 = 2;
-/// Headers of one call: ours are below one KiB, details of errors below twelve.
+/// The size limit for the headers of one call. Normal headers take less than 1 KiB, and the details of an error less than 12 KiB.
 pub(crate) const HEADERS_BYTES_MAX: u32 = 16 * 1024;
-/// A dead client is noticed within half a minute.
+/// With [`KEEPALIVE_TIMEOUT`], this detects a dead client within half a minute.
 pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Streams opened and reset at once (rapid reset) that are tolerated before the connection is closed.
+/// How many streams a client may open and reset at once before its connection is closed. This limits the "rapid reset" attack on HTTP/2.
 pub(crate) const RESETS_PENDING_MAX: usize = 64;
 
 fn builder(streams_max: u32) -> Server {
@@ -50,7 +51,7 @@ fn builder(streams_max: u32) -> Server {
         .initial_connection_window_size(window::of_connection(streams_max))
 }
 
-/// The API port: every caller is authenticated, and may use probes.
+/// Serves the API port for clients with a certificate. Requests that are not gRPC go to `web`.
 pub(crate) async fn api(
     routes: Routes,
     web: Web,
@@ -65,17 +66,17 @@ pub(crate) async fn api(
         .await
 }
 
-/// The raft port: its listener admits nodes only.
+/// Serves the Raft port. Its listener admits only nodes.
 pub(crate) async fn raft(routes: Routes, incoming: Incoming, stop: CancellationToken) -> Result<(), Error> {
     builder(STREAMS_MAX)
-        .layer(InterceptorLayer::new(named))
+        .layer(InterceptorLayer::new(add_calling_node))
         .add_routes(routes)
         .serve_with_incoming_shutdown(ReceiverStream::new(incoming), stop.cancelled_owned())
         .await
 }
 
-/// Adds to a request the node whose certificate the connection presented.
-fn named(mut request: Request<()>) -> Result<Request<()>, Status> {
+/// Adds the id of the calling node, taken from its certificate, to a request.
+fn add_calling_node(mut request: Request<()>) -> Result<Request<()>, Status> {
     let connection = request.extensions().get::<ConnectionInfo>();
     let Some(Actor::Node(node)) = connection.and_then(|connection| Some(&connection.peer.as_ref()?.actor))
     else {
@@ -86,7 +87,7 @@ fn named(mut request: Request<()>) -> Result<Request<()>, Status> {
     Ok(request)
 }
 
-/// The join port: one small call.
+/// Serves the join port, which has a single method with a small request.
 pub(crate) async fn join(join: Join, incoming: Incoming, stop: CancellationToken) -> Result<(), Error> {
     let service = JoinServiceServer::new(join).max_decoding_message_size(join::REQUEST_BYTES_MAX);
     builder(JOIN_STREAMS_MAX)

@@ -1,4 +1,5 @@
-//! A client with a certificate and HTTP/2 may speak gRPC or REST: only each request says which.
+//! Separates gRPC requests from REST requests on the API port. A client with a certificate and HTTP/2 may send either kind, so the choice
+//! is made for each request and not for the connection.
 
 use std::task::{Context, Poll};
 
@@ -9,7 +10,7 @@ use tower::Service;
 
 use crate::web::{self, Web};
 
-/// Hands what is not gRPC to the HTTP server.
+/// Passes gRPC requests to `grpc`, and all others to `web`.
 #[derive(Debug, Clone)]
 pub(super) struct NotGrpc<S> {
     pub(super) grpc: S,
@@ -34,7 +35,7 @@ where
             return Either::Left(self.grpc.call(request));
         }
         let peer = super::caller(request.extensions()).ok().cloned();
-        let answer = self.web.clone().answer_certified(request.map(axum::body::Body::new), peer);
-        Either::Right(answer.map(|answer| Ok(answer.map(Body::new))).boxed())
+        let response = self.web.clone().handle_on_grpc_connection(request.map(axum::body::Body::new), peer);
+        Either::Right(response.map(|response| Ok(response.map(Body::new))).boxed())
     }
 }

@@ -1,5 +1,5 @@
-//! The API over gRPC: each method hands its request to the function of [`Api`] with the same name. The list of methods comes from the
-//! .proto files, so a new one changes nothing here.
+//! Implements the API's gRPC services. Each method passes its request to the function of [`Api`] with the same name. The list of methods
+//! is generated from the .proto files, so a new method needs no change here.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -11,18 +11,18 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::service::{Routes, RoutesBuilder};
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::api::{Answers, Api, REQUEST_BYTES_MAX};
+use crate::api::{Api, REQUEST_BYTES_MAX, ResponseStream};
 use crate::grpc::guard::caller;
 use crate::peer::service::Peers;
 
-/// The API with the methods of gRPC.
+/// Wraps [`Api`] to implement the generated gRPC service traits.
 #[derive(Clone)]
 struct Grpc(Arc<Api>);
 
-/// A stream of responses, with gRPC errors.
-struct Statuses<T>(Answers<T>);
+/// A stream of responses whose errors are converted to gRPC statuses.
+struct GrpcStream<T>(ResponseStream<T>);
 
-impl<T> Stream for Statuses<T> {
+impl<T> Stream for GrpcStream<T> {
     type Item = Result<T, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -34,8 +34,8 @@ impl<T> Stream for Statuses<T> {
 macro_rules! services {
     ($($module:ident::$service:ident in $server:ident
         unary { $($method:ident($request:ident) -> $response:ident,)* }
-        streaming { $($many:ident($asked:ident) -> $item:ident as $stream:ident,)* }
-        duplex { $($both:ident($up:ident) -> $down:ident as $duplex:ident,)* }
+        streaming { $($streaming_method:ident($streaming_request:ident) -> $item:ident as $stream:ident,)* }
+        duplex { $($duplex_method:ident($duplex_request:ident) -> $duplex_response:ident as $duplex:ident,)* }
     )*) => {
         $(#[tonic::async_trait]
         impl v1::$module::$service for Grpc {
@@ -44,24 +44,24 @@ macro_rules! services {
                 Ok(Response::new(self.0.$method(who, request.into_inner()).await?))
             })*
 
-            $(type $stream = Statuses<v1::$item>;
+            $(type $stream = GrpcStream<v1::$item>;
 
-            async fn $many(&self, request: Request<v1::$asked>) -> Result<Response<Self::$stream>, Status> {
-                let who = self.0.authorize(caller(request.extensions())?, stringify!($many)).await?;
-                Ok(Response::new(Statuses(self.0.$many(who, request.into_inner()).await?)))
+            async fn $streaming_method(&self, request: Request<v1::$streaming_request>) -> Result<Response<Self::$stream>, Status> {
+                let who = self.0.authorize(caller(request.extensions())?, stringify!($streaming_method)).await?;
+                Ok(Response::new(GrpcStream(self.0.$streaming_method(who, request.into_inner()).await?)))
             })*
 
-            $(type $duplex = Statuses<v1::$down>;
+            $(type $duplex = GrpcStream<v1::$duplex_response>;
 
-            async fn $both(&self, request: Request<Streaming<v1::$up>>) -> Result<Response<Self::$duplex>, Status> {
-                let who = self.0.authorize(caller(request.extensions())?, stringify!($both)).await?;
-                // A client that is cut off sends no more.
+            async fn $duplex_method(&self, request: Request<Streaming<v1::$duplex_request>>) -> Result<Response<Self::$duplex>, Status> {
+                let who = self.0.authorize(caller(request.extensions())?, stringify!($duplex_method)).await?;
+                // End the request stream at its first error, such as a broken connection.
                 let requests = request.into_inner().map_while(Result::ok);
-                Ok(Response::new(Statuses(self.0.$both(who, requests).await?)))
+                Ok(Response::new(GrpcStream(self.0.$duplex_method(who, requests).await?)))
             })*
         })*
 
-        /// What `grpc.health.v1` answers for, beside the whole server.
+        /// The service names for which `grpc.health.v1` reports a status.
         const SERVICES: &[&str] = &[$(v1::$module::SERVICE_NAME,)*];
 
         fn add_services(routes: &mut RoutesBuilder, api: &Grpc) {
@@ -72,7 +72,7 @@ macro_rules! services {
 
 stratavore_proto::api_services!(services);
 
-/// All services of the API port.
+/// Builds all services of the API port, including those for other nodes, health checks and reflection.
 pub(crate) async fn routes(api: Arc<Api>, peers: Peers) -> Routes {
     let mut routes = Routes::builder();
     api.sessions.api.get_or_init(|| Arc::downgrade(&api));

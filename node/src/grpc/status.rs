@@ -1,5 +1,5 @@
-//! Refusals <-> gRPC statuses, in this file and nowhere else. Each carries `google.rpc` details: an ErrorInfo with a
-//! stable reason, and the next step for a person.
+//! Converts API errors to gRPC statuses and back; no other file does that. Each status carries `google.rpc` details: an `ErrorInfo` with
+//! a stable reason for programs, and a suggested next step for people.
 
 use std::collections::HashMap;
 
@@ -9,17 +9,18 @@ use tonic_types::{ErrorDetails, StatusExt};
 
 use crate::api::error::{ApiError, Kind, Refusal};
 
-/// `ErrorInfo.domain` of everything that this project refuses.
+/// The `ErrorInfo.domain` of all errors of this project.
 const DOMAIN: &str = "stratavore";
 
-/// Of the metadata.
+/// Keys in `ErrorInfo.metadata`.
 const NEXT_STEP: &str = "next_step";
 const FIELD: &str = "field";
 
-/// HTTP/2 header lists are bounded at 16 KiB; a longer text would lose the whole status.
+/// The length limit for each text. A status travels in HTTP/2 headers, which are limited to 16 KiB, and would be lost entirely if it were
+/// larger.
 const TEXT_CHARS_MAX: usize = 1024;
 
-/// Each kind and its code.
+/// The gRPC code for each kind of error.
 const CODES: [(Kind, Code); 13] = [
     (Kind::InvalidArgument, Code::InvalidArgument),
     (Kind::DeadlineExceeded, Code::DeadlineExceeded),
@@ -54,7 +55,7 @@ impl From<ApiError> for Status {
     }
 }
 
-/// What another node refused, for the caller on whose behalf it was asked.
+/// Converts the status that another node returned for a forwarded call, so that the original caller gets the same error.
 pub(crate) fn relayed(status: Status) -> ApiError {
     let info = status.get_details_error_info();
     let (reason, mut metadata) = info.map_or_else(Default::default, |info| (info.reason, info.metadata));
@@ -75,7 +76,7 @@ fn clipped(text: &str) -> String {
     text.chars().take(TEXT_CHARS_MAX).collect()
 }
 
-/// What a caller gets of a refusal by apply.
+/// Converts the state machine's rejection of a command to the status that the caller receives.
 #[must_use]
 pub fn refused(rejected: Rejected) -> Status {
     ApiError::from(rejected).into()

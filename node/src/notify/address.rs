@@ -1,5 +1,5 @@
-//! Which addresses a channel may name. Any developer can make the leader call a URL, and a cloud's metadata service hands the machine's
-//! credentials to any caller on that machine.
+//! Checks the server addresses of notification channels. Any developer can add a channel and so make the leader call a URL. Some
+//! addresses must be refused: a cloud's metadata service, for example, gives the machine's credentials to any caller on that machine.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -12,13 +12,13 @@ const METADATA: [IpAddr; 3] = [
     IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)),
 ];
 
-/// Why a host is not called.
+/// The reason why the node does not connect to a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Unreachable {
+pub(super) enum AddressError {
     #[error("its address is link-local, multicast or that of a cloud's metadata service")]
     Forbidden,
     #[error("its name cannot be resolved")]
-    Unknown,
+    Unresolved,
 }
 
 fn is_forbidden(address: IpAddr) -> bool {
@@ -27,49 +27,51 @@ fn is_forbidden(address: IpAddr) -> bool {
         IpAddr::V4(address) => address.is_link_local() || address.is_broadcast(),
         IpAddr::V6(address) => {
             address.is_unicast_link_local()
-                || embedded(address).is_some_and(|inner| is_forbidden(inner.into()))
+                || embedded_ipv4(address).is_some_and(|inner| is_forbidden(inner.into()))
         }
     }
 }
 
-/// The IPv4 address that a mapped or a NAT64 address leads to.
-fn embedded(address: Ipv6Addr) -> Option<Ipv4Addr> {
+/// Returns the IPv4 address inside an IPv4-mapped or NAT64 address.
+fn embedded_ipv4(address: Ipv6Addr) -> Option<Ipv4Addr> {
     let [.., a, b, c, d] = address.octets();
     let is_nat64 = address.segments()[..6] == [0x64, 0xff9b, 0, 0, 0, 0];
     address.to_ipv4_mapped().or_else(|| is_nat64.then(|| Ipv4Addr::new(a, b, c, d)))
 }
 
-/// The host of a URL. Those of `smtp:` are opaque to the URL parser, so numbers in any spelling are read here.
+/// Returns the host of a URL. The URL parser treats the host of an `smtp:` URL as opaque text, so it is parsed again here to recognise IP
+/// addresses in every notation.
 pub(super) fn host(url: &Url) -> Option<Host> {
     Host::parse(url.host_str()?).ok()
 }
 
-/// For an address that is written into the URL; a name is checked whenever it is resolved.
-pub(super) fn check(host: &Host) -> Result<(), Unreachable> {
+/// Refuses a forbidden IP address. A host name passes, since [`resolve`] checks its addresses each time.
+pub(super) fn check(host: &Host) -> Result<(), AddressError> {
     match host {
-        Host::Ipv4(address) if is_forbidden((*address).into()) => Err(Unreachable::Forbidden),
-        Host::Ipv6(address) if is_forbidden((*address).into()) => Err(Unreachable::Forbidden),
+        Host::Ipv4(address) if is_forbidden((*address).into()) => Err(AddressError::Forbidden),
+        Host::Ipv6(address) if is_forbidden((*address).into()) => Err(AddressError::Forbidden),
         _ => Ok(()),
     }
 }
 
-/// Callers connect to these very addresses, so a name cannot change between check and call.
-pub(super) async fn resolve(host: &str, port: u16) -> Result<Vec<SocketAddr>, Unreachable> {
-    let found = tokio::net::lookup_host((host, port)).await.map_err(|_| Unreachable::Unknown)?;
+/// Resolves a host name to its permitted addresses. Callers connect to exactly these, so the DNS record cannot change between the check
+/// and the connection.
+pub(super) async fn resolve(host: &str, port: u16) -> Result<Vec<SocketAddr>, AddressError> {
+    let found = tokio::net::lookup_host((host, port)).await.map_err(|_| AddressError::Unresolved)?;
     permitted(found.collect())
 }
 
-fn permitted(mut addresses: Vec<SocketAddr>) -> Result<Vec<SocketAddr>, Unreachable> {
+fn permitted(mut addresses: Vec<SocketAddr>) -> Result<Vec<SocketAddr>, AddressError> {
     addresses.retain(|address| !is_forbidden(address.ip()));
-    if addresses.is_empty() { Err(Unreachable::Forbidden) } else { Ok(addresses) }
+    if addresses.is_empty() { Err(AddressError::Forbidden) } else { Ok(addresses) }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Only parses: nothing here opens a connection or asks a name server.
-    fn checked(url: &str) -> Result<(), Unreachable> {
+    /// Parses and checks a URL, without opening a connection or asking a name server.
+    fn checked(url: &str) -> Result<(), AddressError> {
         check(&host(&url.parse().unwrap()).unwrap())
     }
 
@@ -91,7 +93,7 @@ mod tests {
             for scheme in ["http", "smtp"] {
                 assert_eq!(
                     checked(&format!("{scheme}://me@{host}:8/x")),
-                    Err(Unreachable::Forbidden),
+                    Err(AddressError::Forbidden),
                     "{host}"
                 );
             }
@@ -107,9 +109,9 @@ mod tests {
     }
 
     #[test]
-    fn of_the_addresses_of_a_name_only_the_allowed_ones_are_left() {
+    fn forbidden_addresses_are_removed_from_a_dns_result() {
         let [bad, good] = ["169.254.0.7:1", "192.0.2.1:1"].map(|text| text.parse::<SocketAddr>().unwrap());
         assert_eq!(permitted(vec![bad, good]), Ok(vec![good]));
-        assert_eq!(permitted(vec![bad]), Err(Unreachable::Forbidden));
+        assert_eq!(permitted(vec![bad]), Err(AddressError::Forbidden));
     }
 }

@@ -1,5 +1,6 @@
-//! Turns a ticket into an answer, given as the channel's owner: apply decides whether the owner may answer, and whether the answer is
-//! the first.
+//! Answers a session's question when a person presses a button or follows a link in a notification. The button or link carries a signed
+//! ticket that names the question and the person's notification channel. The answer is proposed to Raft in the name of the channel's
+//! owner; the state machine then checks that the owner may answer and that nobody has answered before.
 
 use std::fmt;
 use std::time::Duration;
@@ -10,17 +11,17 @@ use stratavore_model::{Actor, Command, Entry, State, canonical};
 use stratavore_raft::Handle;
 
 use super::Notifier;
-use super::http::Failed;
+use super::http::ServiceError;
 use super::text;
 use super::ticket::Ticket;
 use crate::convert::id;
 use crate::propose;
 
-/// Several elections.
+/// How long an answer is proposed again. This is long enough for several leader elections.
 const TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) const EXPIRED: &str = "this message is too old; `stratavore inbox` has what is still open";
 
-/// The outcome of an answer. It reveals nothing of the question, so any channel may receive it.
+/// The result of an attempt to answer. It does not contain the question's text, so it may be sent to any channel.
 #[derive(Debug)]
 pub(super) enum Outcome {
     Answered(String),
@@ -42,16 +43,16 @@ impl fmt::Display for Outcome {
     }
 }
 
-/// A ticket whose signature is right.
+/// A ticket with a valid signature, and the channel that signed it. The ticket may have expired.
 #[derive(Debug)]
-pub(super) struct Pass {
+pub(super) struct VerifiedTicket {
     pub(super) channel: ChannelRecord,
     pub(super) ticket: Ticket,
 }
 
-impl Pass {
-    /// None if the ticket is forged, its channel was removed or replaced, or its owner's keys are revoked.
-    pub(super) fn of(state: &State, text: &str) -> Option<Self> {
+impl VerifiedTicket {
+    /// Verifies a ticket. Returns `None` if it is forged, its channel was removed or replaced, or its owner's keys are revoked.
+    pub(super) fn verify(state: &State, text: &str) -> Option<Self> {
         let ticket = Ticket::verify(text, |id| Some(state.channel(id)?.secret_key.reveal()))?;
         let channel = state.channel(&ticket.channel)?.clone();
         state.user(&channel.owner)?.is_present(state).then_some(Self { channel, ticket })
@@ -65,42 +66,44 @@ impl Pass {
         raft.stamped(id::now()) >= self.ticket.expires
     }
 
-    /// The choice of this number. The command gets the label, since a label may itself be a number.
+    /// Returns the label of the question's choice with this number, counted from 1. An answer names its choice by label, since a label
+    /// may itself be a number.
     pub(super) fn label(&self, raft: &Handle, number: u8) -> Option<String> {
-        let at = usize::from(number).checked_sub(1)?;
-        raft.read(|state| state.question(&self.ticket.question)?.asked.choices.get(at).cloned())
+        let index = usize::from(number).checked_sub(1)?;
+        raft.read(|state| state.question(&self.ticket.question)?.asked.choices.get(index).cloned())
     }
 
-    /// Gives the answer that is on the button.
+    /// Answers the question with the choice that the button stands for.
     pub(super) async fn press(
         &self,
         notifier: &Notifier,
         raft: &Handle,
-        occasion: &str,
-    ) -> Result<Outcome, Failed> {
+        press_id: &str,
+    ) -> Result<Outcome, ServiceError> {
         let label = self.ticket.choice.and_then(|number| self.label(raft, number)).unwrap_or_default();
-        self.answer(notifier, raft, occasion, (&label, "")).await
+        self.answer(notifier, raft, press_id, (&label, "")).await
     }
 
-    /// `occasion` is the service's id of the press: a new leader that receives it again gets the same outcome. Fails when the cluster
-    /// does not report the outcome.
+    /// Answers the question with a choice or with free text. `press_id` is the message service's id of the button press or reply. The
+    /// request id is derived from it, so a new leader that receives the same press again gets the same outcome. Fails if it is unknown
+    /// whether the answer was committed.
     pub(super) async fn answer(
         &self,
         notifier: &Notifier,
         raft: &Handle,
-        occasion: &str,
-        (choice, words): (&str, &str),
-    ) -> Result<Outcome, Failed> {
+        press_id: &str,
+        (choice, free_text): (&str, &str),
+    ) -> Result<Outcome, ServiceError> {
         let outcome = if self.has_expired(raft) {
             Outcome::Refused(EXPIRED.into())
         } else {
-            let hash = canonical::hash(&(&self.channel.id, &self.ticket.question, occasion));
+            let hash = canonical::hash(&(&self.channel.id, &self.ticket.question, press_id));
             let request_id =
                 Some(uuid::Builder::from_random_bytes(std::array::from_fn(|at| hash[at])).into_uuid());
             let command = Command::AnswerQuestion(AnswerQuestion {
                 id: self.ticket.question.clone(),
                 choice: choice.into(),
-                text: words.into(),
+                text: free_text.into(),
                 through: "message".into(),
             });
             let entry = Entry {
@@ -118,12 +121,12 @@ impl Pass {
                     Err(refusal) => Outcome::Refused(refusal.message),
                 },
                 Err(error) if propose::may_pass(&error) => {
-                    return Err(Failed::new("the cluster has no leader"));
+                    return Err(ServiceError::new("the cluster has no leader"));
                 }
                 Err(error) => Outcome::Refused(error.to_string()),
             }
         };
-        notifier.counters.answer(self.channel.destination.service, outcome.is_answered());
+        notifier.counters.count_answer(self.channel.destination.service, outcome.is_answered());
         Ok(outcome)
     }
 }

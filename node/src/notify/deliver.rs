@@ -1,4 +1,7 @@
-//! The leader's delivery loop: it reads the event log once for all channels, and has at most one message per channel in flight.
+//! The leader's loop that sends notifications. A channel is one person's destination for notifications, such as a Telegram chat. The loop
+//! reads the event log once for all channels, queues the relevant events in each channel's [`Outbox`], and has at most one message per
+//! channel in flight. Each channel's cursor, its position in the event log, is committed through Raft, so a new leader continues where
+//! the old one stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -10,30 +13,30 @@ use stratavore_raft::{EVENTS_READ_MAX, EventError};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
-use super::happening::{self, Person};
-use super::http::Failed;
+use super::classify::{self, Person};
+use super::http::ServiceError;
 use super::message::{Composer, Message};
-use super::outbox::{Batch, Circumstances, Outbox, Waiting};
+use super::outbox::{Batch, Outbox, QueuedEvent, SendContext};
 use super::{Notifier, service};
 use crate::leader::Term;
 
-/// Events within this interval go into one message.
-const LOOK: Duration = Duration::from_millis(250);
-/// While there is no channel.
-const IDLE_LOOK: Duration = Duration::from_secs(1);
-/// Maximum pages that a channel catches up on per check.
+/// The pause between two rounds of the loop. Events that occur within it go into one message.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The pause while there is no channel, and between two attempts to commit a cursor.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// The most pages of the event log that are read for a channel in one round.
 const PAGES_MAX: usize = 16;
 
 struct Channel {
-    /// For its settings; its progress is the outbox's.
+    /// The channel's settings. The progress in this copy is outdated; `outbox` has the current one.
     row: ChannelRecord,
     person: Person,
     outbox: Outbox,
     /// The time and id of each open question that this channel reports, oldest first.
     open_questions: Vec<(Millis, String)>,
     attempt: Option<AbortHandle>,
-    /// The attempt has ended, and the outbox is told at the next check.
-    outcome: Option<Result<(), Failed>>,
+    /// The result of the last attempt, until [`Delivery::send`] passes it to the outbox.
+    outcome: Option<Result<(), ServiceError>>,
 }
 
 impl Drop for Channel {
@@ -42,8 +45,8 @@ impl Drop for Channel {
     }
 }
 
-/// The parts of an open question that determine whom it concerns.
-struct Open {
+/// The fields of an open question that determine which channels report it.
+struct OpenQuestion {
     asked_at: Millis,
     id: String,
     project: ProjectName,
@@ -53,35 +56,42 @@ struct Open {
 struct Delivery {
     term: Term,
     notifier: Notifier,
-    began: Instant,
+    started_at: Instant,
     channels: BTreeMap<String, Channel>,
-    attempts: JoinSet<Result<(), Failed>>,
+    attempts: JoinSet<Result<(), ServiceError>>,
     /// The Raft index at which the channels were last copied from the state. Nothing is copied again while the state stays there.
     channels_index: Option<u64>,
     /// The same for the channels' open questions.
     questions_index: Option<u64>,
 }
 
-/// The loop of one term.
+/// Sends notifications until `stop` is cancelled at the end of this node's leadership.
 pub(crate) async fn run(term: Term, notifier: Notifier, stop: CancellationToken) {
-    let (began, channels, attempts) = (Instant::now(), BTreeMap::new(), JoinSet::new());
-    let mut delivery =
-        Delivery { term, notifier, began, channels, attempts, channels_index: None, questions_index: None };
+    let (started_at, channels, attempts) = (Instant::now(), BTreeMap::new(), JoinSet::new());
+    let mut delivery = Delivery {
+        term,
+        notifier,
+        started_at,
+        channels,
+        attempts,
+        channels_index: None,
+        questions_index: None,
+    };
     stop.run_until_cancelled(Box::pin(delivery.run())).await;
     delivery.notifier.counters.set_waiting(0);
 }
 
 impl Delivery {
     async fn run(&mut self) {
-        // The last leader's notes have to be applied here: they say which message it was sending.
+        // Wait until everything that the previous leader committed is applied here, since that says which messages it was sending.
         while self.term.raft.linearize().await.is_err() {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         loop {
-            self.follow_state();
+            self.refresh_channels();
             if self.channels.is_empty() {
                 self.notifier.counters.set_waiting(0);
-                tokio::time::sleep(IDLE_LOOK).await;
+                tokio::time::sleep(IDLE_INTERVAL).await;
                 continue;
             }
             for _ in 0..PAGES_MAX {
@@ -92,34 +102,35 @@ impl Delivery {
             }
             self.refresh_questions();
             self.send();
-            self.release_events().await;
+            self.advance_idle_cursors().await;
             self.notifier
                 .counters
-                .set_waiting(self.channels.values().map(|channel| channel.outbox.waiting()).sum());
+                .set_waiting(self.channels.values().map(|channel| channel.outbox.queued_count()).sum());
             self.wait().await;
         }
     }
 
-    /// Waits until the next check, or until an attempt has ended.
+    /// Waits until the next round is due, or until an attempt has ended.
     async fn wait(&mut self) {
         let mut ended = tokio::select! {
-            () = tokio::time::sleep(LOOK) => None,
+            () = tokio::time::sleep(POLL_INTERVAL) => None,
             Some(ended) = self.attempts.join_next_with_id() => Some(ended),
         };
         while let Some(result) = ended {
             let (task, outcome) =
-                result.unwrap_or_else(|error| (error.id(), Err(Failed::new("a defect in the node"))));
-            let is_its =
+                result.unwrap_or_else(|error| (error.id(), Err(ServiceError::new("a defect in the node"))));
+            let ran_task =
                 |channel: &&mut Channel| channel.attempt.as_ref().is_some_and(|attempt| attempt.id() == task);
-            if let Some(channel) = self.channels.values_mut().find(is_its) {
+            if let Some(channel) = self.channels.values_mut().find(ran_task) {
                 (channel.attempt, channel.outcome) = (None, Some(outcome));
             }
             ended = self.attempts.try_join_next_with_id();
         }
     }
 
-    /// A channel that was replaced has a new key, and begins again at its replicated cursor.
-    fn follow_state(&mut self) {
+    /// Copies new and removed channels and their owners' roles from the state. A channel that was replaced has a new key, and starts
+    /// again at its committed cursor.
+    fn refresh_channels(&mut self) {
         let index = Some(self.applied_index());
         if index == self.channels_index {
             return;
@@ -163,37 +174,41 @@ impl Delivery {
         let (index, questions) = self.term.raft.read_at(open_questions);
         self.questions_index = Some(index);
         for channel in self.channels.values_mut() {
-            let (wants, person) = (&channel.row.preferences, &channel.person);
-            let own = questions.iter().filter(|open| person.is_asked(wants, &open.project, &open.started_by));
+            let (preferences, person) = (&channel.row.preferences, &channel.person);
+            let own = questions
+                .iter()
+                .filter(|open| person.reports_question(preferences, &open.project, &open.started_by));
             channel.open_questions = own.map(|open| (open.asked_at, open.id.clone())).collect();
         }
     }
 
-    /// Reads one page for each distinct channel position, of which there is nearly always one. Returns whether there is more.
+    /// Reads one page of events for each distinct read position; nearly always all channels have the same one. Returns whether more
+    /// events remain.
     fn read_events(&mut self) -> bool {
-        let places: BTreeSet<_> =
-            self.channels.values().filter_map(|channel| channel.outbox.reads_after()).collect();
+        let positions: BTreeSet<_> =
+            self.channels.values().filter_map(|channel| channel.outbox.read_position()).collect();
         let (raft, mut has_more) = (&self.term.raft, false);
-        // From the newest position back, so that no channel reads twice in a round.
-        for place in places.into_iter().rev() {
-            let there =
-                self.channels.values_mut().filter(|channel| channel.outbox.reads_after() == Some(place));
-            match raft.events_after(Some(place), EVENTS_READ_MAX) {
+        // Start with the newest position, so that a channel that advances does not match a later position and read twice.
+        for position in positions.into_iter().rev() {
+            let channels_there =
+                self.channels.values_mut().filter(|channel| channel.outbox.read_position() == Some(position));
+            match raft.events_after(Some(position), EVENTS_READ_MAX) {
                 Ok(events) => {
                     let (is_full, now) = (events.len() == EVENTS_READ_MAX, self.term.now());
-                    let happenings = raft.read(|state| happening::judge(state, events, is_full, now));
-                    let Some(last) = happenings.last() else { continue };
-                    for channel in there {
-                        let wanted = channel.person.select(&channel.row.preferences, &happenings);
+                    let classified = raft.read(|state| classify::classify_page(state, events, is_full, now));
+                    let Some(last) = classified.last() else { continue };
+                    for channel in channels_there {
+                        let wanted = channel.person.select(&channel.row.preferences, &classified);
                         channel.outbox.extend(last.event.id, wanted);
                     }
                     has_more |= is_full;
                 }
                 Err(EventError::Trimmed { .. }) => {
                     let Ok(Some(cut)) = raft.events_cut_upto() else { continue };
-                    // An event that cannot be read any more makes the message say that some are missing.
-                    let gap = Waiting { event: cut, priority: Priority::High, question: None };
-                    there.for_each(|channel| channel.outbox.extend(cut, [gap.clone()]));
+                    // Queue the id of a trimmed event. Reading it fails when the message is composed, and the message then says that
+                    // events are missing.
+                    let gap = QueuedEvent { event: cut, priority: Priority::High, question: None };
+                    channels_there.for_each(|channel| channel.outbox.extend(cut, [gap.clone()]));
                     has_more = true;
                 }
                 Err(error) => tracing::warn!(%error, "events cannot be read for notifications"),
@@ -204,23 +219,31 @@ impl Delivery {
 
     fn send(&mut self) {
         let (term, notifier) = (&self.term, &self.notifier);
-        let (elapsed, now) = (self.began.elapsed(), term.now());
+        let (elapsed, now) = (self.started_at.elapsed(), term.now());
         for channel in self.channels.values_mut().filter(|channel| channel.attempt.is_none()) {
-            let wants = &channel.row.preferences;
-            let at = Circumstances {
+            let preferences = &channel.row.preferences;
+            let context = SendContext {
                 elapsed,
                 now,
-                floor: if super::is_quiet(wants, now) { wants.wake_priority } else { Priority::Min },
+                min_priority: if super::is_quiet(preferences, now) {
+                    preferences.wake_priority
+                } else {
+                    Priority::Min
+                },
                 joined_max: service::joined_max(channel.row.destination.service),
-                remind_after_ms: if happening::wants_questions(wants) { wants.remind_after_ms } else { 0 },
+                remind_after_ms: if classify::wants_questions(preferences) {
+                    preferences.remind_after_ms
+                } else {
+                    0
+                },
                 open: &channel.open_questions,
             };
             match channel.outcome.take() {
-                Some(Ok(())) => channel.outbox.delivered(&at),
+                Some(Ok(())) => channel.outbox.delivered(&context),
                 Some(Err(failed)) => channel.outbox.failed(elapsed, failed.retry_after),
                 None => {}
             }
-            if let Some(batch) = channel.outbox.next(&at) {
+            if let Some(batch) = channel.outbox.next(&context) {
                 let (term, notifier, row) = (term.clone(), notifier.clone(), channel.row.clone());
                 let attempt = Attempt { term, notifier, row, done: channel.outbox.done(), batch };
                 channel.attempt = Some(self.attempts.spawn(Box::pin(attempt.run())));
@@ -228,8 +251,9 @@ impl Delivery {
         }
     }
 
-    /// Moves the cursors of channels that have nothing to send past full segments, which trims may then take.
-    async fn release_events(&mut self) {
+    /// Advances the cursors of idle channels into the newest segment of the event log. The log keeps every segment that a cursor has not
+    /// passed, so an idle channel would otherwise prevent trimming.
+    async fn advance_idle_cursors(&mut self) {
         let Some(newest) =
             self.term.raft.read(|state| state.segments().next_back().map(|segment| segment.first))
         else {
@@ -237,19 +261,21 @@ impl Delivery {
         };
         let behind = self.channels.values_mut().filter(|channel| channel.outbox.done().event < newest);
         let moves: Vec<_> = behind
-            .filter_map(|channel| Some((channel.outbox.passed().filter(|to| to.event >= newest)?, channel)))
+            .filter_map(|channel| {
+                Some((channel.outbox.skip_target().filter(|to| to.event >= newest)?, channel))
+            })
             .collect();
-        let notes: Vec<_> =
-            moves.iter().map(|(to, channel)| note(&channel.row, *to, None, false, "")).collect();
-        if !notes.is_empty() && self.term.propose_all(notes).await.is_ok() {
-            moves.into_iter().for_each(|(to, channel)| channel.outbox.pass(to));
+        let commands: Vec<_> =
+            moves.iter().map(|(to, channel)| progress_command(&channel.row, *to, None, false, "")).collect();
+        if !commands.is_empty() && self.term.propose_all(commands).await.is_ok() {
+            moves.into_iter().for_each(|(to, channel)| channel.outbox.skip_to(to));
         }
     }
 }
 
-/// Oldest first.
-fn open_questions(state: &State) -> Vec<Open> {
-    let open = state.pending_questions().filter(|question| question.is_open()).map(|question| Open {
+/// Returns the open questions, oldest first.
+fn open_questions(state: &State) -> Vec<OpenQuestion> {
+    let open = state.pending_questions().filter(|question| question.is_open()).map(|question| OpenQuestion {
         asked_at: question.asked_at,
         id: question.id.clone(),
         project: question.project.clone(),
@@ -260,7 +286,9 @@ fn open_questions(state: &State) -> Vec<Open> {
     open
 }
 
-fn note(
+/// Builds the command that records a channel's progress. `done` is the cursor up to which everything is delivered, and `sending` is where
+/// the message in flight ends.
+fn progress_command(
     row: &ChannelRecord,
     done: Cursor,
     sending: Option<Cursor>,
@@ -286,34 +314,38 @@ struct Attempt {
 }
 
 impl Attempt {
-    async fn run(self) -> Result<(), Failed> {
+    async fn run(self) -> Result<(), ServiceError> {
         let (row, end) = (&self.row, self.batch.end);
         let progress = self.term.raft.read(|state| state.channel(&row.id).map(|row| row.progress.clone()));
         let progress = progress.unwrap_or_default();
         let failure = progress.failure.map(|failure| failure.why).unwrap_or_default();
         if progress.sending != Some(end) {
-            self.commit(note(row, self.done, Some(end), false, &failure)).await;
+            self.commit(progress_command(row, self.done, Some(end), false, &failure)).await;
         }
-        let message = self.message().map_err(Failed::new)?;
+        let message = self.message().map_err(ServiceError::new)?;
         if let Some(message) = &message
             && let Err(failed) = self.notifier.send(&row.destination, message).await
         {
-            // The same reason is not recorded again: a service that is down for a day costs one entry.
+            // An unchanged reason is not committed again, so a service that is down for a day adds only one entry to the Raft log.
             if failed.why != failure {
                 tracing::warn!(owner = %row.owner, channel = row.name, why = failed.why, "a notification is not delivered");
-                self.commit(note(row, self.done, Some(end), false, &failed.why)).await;
+                self.commit(progress_command(row, self.done, Some(end), false, &failed.why)).await;
             }
             return Err(failed);
         }
-        self.commit(note(row, end, None, message.is_some(), "")).await;
+        self.commit(progress_command(row, end, None, message.is_some(), "")).await;
         Ok(())
     }
 
-    /// Retries until the note is committed, or the term ends and the task with it.
-    async fn commit(&self, note: Command) {
-        while !self.term.propose(note.clone()).await.is_ok_and(|applied| applied.reply.into_result().is_ok())
+    /// Retries until the command is committed. If this node loses the leadership, the whole task is aborted.
+    async fn commit(&self, progress_command: Command) {
+        while !self
+            .term
+            .propose(progress_command.clone())
+            .await
+            .is_ok_and(|applied| applied.reply.into_result().is_ok())
         {
-            tokio::time::sleep(IDLE_LOOK).await;
+            tokio::time::sleep(IDLE_INTERVAL).await;
         }
     }
 

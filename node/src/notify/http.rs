@@ -1,5 +1,6 @@
-//! HTTP calls to services. Errors use our own wording: the library's errors quote the URL, which is a secret, and a response's body may
-//! be anything that the node can reach.
+//! HTTP calls to message services such as Slack, and the error type of all delivery attempts. Errors use fixed texts, because users see
+//! them: the library's errors quote the URL, which is a secret, and a response body could expose any internal server that the node can
+//! reach.
 
 use std::error::Error;
 use std::io;
@@ -10,27 +11,28 @@ use reqwest::header::RETRY_AFTER;
 use reqwest::{Client, ClientBuilder, RequestBuilder, Response, StatusCode};
 use rustls::CertificateError;
 
-use super::address::{self, Unreachable};
+use super::address::{self, AddressError};
 
-/// For one message, from the connection to the answer.
+/// The time limit for sending one message, from connecting to the response.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(15);
-/// ntfy sends something every 45 s, Telegram when a poll is over.
-const SILENCE: Duration = Duration::from_secs(120);
+/// The time limit between two reads of a long response. ntfy sends a keepalive every 45 s, and Telegram replies at the end of each long
+/// poll.
+const READ_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A failed attempt.
+/// The reason why a call to a message service failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Failed {
+pub(crate) struct ServiceError {
     pub(crate) why: String,
     /// How long the service asks us to wait before retrying.
     pub(super) retry_after: Duration,
 }
 
-impl Failed {
+impl ServiceError {
     pub(super) fn new(why: impl ToString) -> Self {
         Self { why: why.to_string(), retry_after: Duration::ZERO }
     }
 
-    pub(super) fn stalled() -> Self {
+    pub(super) fn timed_out() -> Self {
         Self::new("the server does not answer in time")
     }
 
@@ -63,13 +65,13 @@ fn find_cause<'a, T: Error + 'static>(error: &'a (dyn Error + 'static)) -> Optio
     causes.find_map(|cause| cause.downcast_ref::<T>())
 }
 
-impl From<reqwest::Error> for Failed {
+impl From<reqwest::Error> for ServiceError {
     fn from(error: reqwest::Error) -> Self {
         if error.is_timeout() {
-            return Self::stalled();
+            return Self::timed_out();
         }
-        if let Some(unreachable) = find_cause::<Unreachable>(&error) {
-            return Self::new(unreachable);
+        if let Some(address_error) = find_cause::<AddressError>(&error) {
+            return Self::new(address_error);
         }
         if let Some(failed) = Self::of_certificate(&error) {
             return failed;
@@ -78,9 +80,10 @@ impl From<reqwest::Error> for Failed {
     }
 }
 
-struct Checked;
+/// A DNS resolver that leaves out forbidden addresses, such as those of a cloud's metadata service.
+struct CheckedResolver;
 
-impl Resolve for Checked {
+impl Resolve for CheckedResolver {
     fn resolve(&self, name: Name) -> Resolving {
         Box::pin(async move {
             let addresses: Addrs = Box::new(address::resolve(name.as_str(), 0).await?.into_iter());
@@ -89,37 +92,40 @@ impl Resolve for Checked {
     }
 }
 
-/// The client follows no redirect and uses no proxy, since either would bypass the address check.
-pub(super) fn client() -> Result<Client, Failed> {
+/// Builds the HTTP client. It follows no redirect and uses no proxy, since either would bypass the address check.
+pub(super) fn client() -> Result<Client, ServiceError> {
     let builder = || -> ClientBuilder {
         Client::builder()
             .user_agent(concat!("stratavore/", env!("CARGO_PKG_VERSION")))
             .redirect(reqwest::redirect::Policy::none())
             .no_proxy()
-            .dns_resolver(Checked)
+            .dns_resolver(CheckedResolver)
             .connect_timeout(TIMEOUT)
-            .read_timeout(SILENCE)
+            .read_timeout(READ_TIMEOUT)
     };
     // A machine without CA certificates can still speak plain HTTP.
     Ok(builder().build().or_else(|_| builder().tls_certs_only([]).build())?)
 }
 
-/// The response, if its status is success.
-pub(super) async fn call(request: RequestBuilder) -> Result<Response, Failed> {
+/// Sends a request and returns the response. A status other than 2xx is an error.
+pub(super) async fn call(request: RequestBuilder) -> Result<Response, ServiceError> {
     let response = request.send().await?;
     if response.status().is_success() {
         return Ok(response);
     }
     let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
-    Err(Failed { why: meaning(response.status()), retry_after: Duration::from_secs(seconds.unwrap_or(0)) })
+    Err(ServiceError {
+        why: describe_status(response.status()),
+        retry_after: Duration::from_secs(seconds.unwrap_or(0)),
+    })
 }
 
-/// Sends something, and reads nothing of the response but its status.
-pub(super) async fn send(request: RequestBuilder) -> Result<(), Failed> {
+/// Sends a request within [`TIMEOUT`], and ignores the response body.
+pub(super) async fn send(request: RequestBuilder) -> Result<(), ServiceError> {
     call(request.timeout(TIMEOUT)).await.map(drop)
 }
 
-fn meaning(status: StatusCode) -> String {
+fn describe_status(status: StatusCode) -> String {
     let what = match status.as_u16() {
         300..=399 => "redirects, which is not followed",
         401 | 403 => "refuses the key",

@@ -1,5 +1,6 @@
-//! The page behind a link in a message. Previews and scanners open links too, so a GET only shows the question; the
-//! answer is the POST of a button on it. The link is the only proof: there is no login and no cookie.
+//! The web page behind the link in a notification, on which a person answers a session's question. Link previews and mail scanners open
+//! links too, so a GET only shows the question, and only a POST of the page's form answers it. There is no login and no cookie: the link
+//! contains a signed ticket, which authorises one answer in the name of the person who was notified.
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -15,16 +16,16 @@ use stratavore_model::Actor;
 use stratavore_model::inbox::{DENY, OPTIONS, PLAN};
 use stratavore_proto::v1;
 
-use super::answer::{EXPIRED, Pass};
+use super::answer::{EXPIRED, VerifiedTicket};
 use super::text::html;
 use crate::api::Api;
 use crate::api::caller::Operate;
 use crate::api::error::{ApiError, Refusal};
 use crate::identity::admission::Peer;
 
-/// An answer of 4 KiB, with every byte escaped.
+/// Large enough for an answer of 4 KiB in which every byte is percent-encoded.
 const FORM_BYTES_MAX: usize = 16 * 1024;
-const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
+const CONTENT_SECURITY_POLICY_VALUE: &str = "default-src 'none'; style-src 'unsafe-inline'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 const STYLE: &str = ":root{color-scheme:light dark;font:1rem/1.5 system-ui,sans-serif}\
 main{max-width:44rem;margin:auto;padding:.5rem}h1{font-size:1.3rem;overflow-wrap:anywhere}\
 pre{white-space:pre-wrap;overflow-wrap:anywhere;border:1px solid gray;border-radius:.4rem;padding:.75rem}\
@@ -39,17 +40,17 @@ pub(crate) fn router(api: Arc<Api>) -> Router {
 struct Page {
     status: StatusCode,
     title: String,
-    /// Markup.
+    /// HTML, already escaped.
     content: String,
 }
 
 impl Page {
-    fn saying(status: StatusCode, title: &str, sentence: &str) -> Self {
+    fn with_sentence(status: StatusCode, title: &str, sentence: &str) -> Self {
         Self { status, title: title.into(), content: format!("<p>{}</p>", html(sentence)) }
     }
 
     fn refusal(status: StatusCode, why: &str) -> Self {
-        Self::saying(status, "Nothing was answered", why)
+        Self::with_sentence(status, "Nothing was answered", why)
     }
 }
 
@@ -70,7 +71,7 @@ impl IntoResponse for Page {
              <title>Stratavore</title><style>{STYLE}</style><main><h1>{title}</h1>{content}</main></html>"
         );
         let headers = [
-            (header::CONTENT_SECURITY_POLICY, POLICY),
+            (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY_VALUE),
             (header::CACHE_CONTROL, "no-store"),
             (header::REFERRER_POLICY, "same-origin"),
         ];
@@ -78,22 +79,27 @@ impl IntoResponse for Page {
     }
 }
 
-/// The link, if it is still valid.
-fn admit(api: &Api, ticket: &str) -> Result<Pass, Page> {
-    match api.raft.read(|state| Pass::of(state, ticket)).filter(|pass| !pass.is_button()) {
+/// Verifies the ticket of a link, or returns the page that says why it cannot be used.
+fn verify_link(api: &Api, ticket: &str) -> Result<VerifiedTicket, Page> {
+    match api
+        .raft
+        .read(|state| VerifiedTicket::verify(state, ticket))
+        .filter(|verified| !verified.is_button())
+    {
         None => {
             Err(Page::refusal(StatusCode::NOT_FOUND, "This link is not valid, or its channel was removed."))
         }
-        Some(pass) if pass.has_expired(&api.raft) => Err(Page::refusal(StatusCode::GONE, EXPIRED)),
-        Some(pass) => Ok(pass),
+        Some(verified) if verified.has_expired(&api.raft) => Err(Page::refusal(StatusCode::GONE, EXPIRED)),
+        Some(verified) => Ok(verified),
     }
 }
 
-/// The open question as the channel's owner would get it from the API, and its text if that is complete.
-async fn fetch(api: &Api, pass: &Pass) -> Result<(v1::Question, Option<String>), Page> {
-    let caller = Peer { actor: Actor::User(pass.channel.owner.clone()), spki: [0; 32] };
+/// Fetches the open question with the permissions of the person who was notified. Also returns its full text, or `None` if only the
+/// beginning is available.
+async fn fetch(api: &Api, verified: &VerifiedTicket) -> Result<(v1::Question, Option<String>), Page> {
+    let caller = Peer { actor: Actor::User(verified.channel.owner.clone()), spki: [0; 32] };
     let who = api.authorize::<Operate>(&caller, "get_question").await?;
-    let request = v1::GetQuestionRequest { question: pass.ticket.question.clone() };
+    let request = v1::GetQuestionRequest { question: verified.ticket.question.clone() };
     let found = Box::pin(api.get_question(who, request)).await?;
     let question = found.question.unwrap_or_default();
     if question.state != "open" {
@@ -101,28 +107,28 @@ async fn fetch(api: &Api, pass: &Pass) -> Result<(v1::Question, Option<String>),
         let outcome = outcome.unwrap_or_else(|| "is closed".into());
         return Err(Page::refusal(StatusCode::GONE, &format!("This question {outcome}.")));
     }
-    let whole = if question.truncated {
+    let full_text = if question.truncated {
         found.problem.is_empty().then_some(found.full_text)
     } else {
         Some(question.text.clone())
     };
-    Ok((question, whole))
+    Ok((question, full_text))
 }
 
 async fn show(State(api): State<Arc<Api>>, Path(ticket): Path<String>) -> Result<Page, Page> {
-    let (question, whole) = Box::pin(fetch(&api, &admit(&api, &ticket)?)).await?;
-    let wants = match question.kind.as_str() {
+    let (question, full_text) = Box::pin(fetch(&api, &verify_link(&api, &ticket)?)).await?;
+    let action = match question.kind.as_str() {
         OPTIONS => "has a question".into(),
         PLAN => "has a plan".into(),
         _ => format!("wants to use {}", question.tool),
     };
-    let mut content = format!("<pre>\n{}</pre>", html(whole.as_ref().unwrap_or(&question.text)));
-    if whole.is_none() {
+    let mut content = format!("<pre>\n{}</pre>", html(full_text.as_ref().unwrap_or(&question.text)));
+    if full_text.is_none() {
         content.push_str("<p>This is only the beginning: the session's host does not answer. Load the page again later.</p>");
     }
     content.push_str("<form method=\"post\">");
     for (label, number) in question.choices.iter().zip(1_u8..) {
-        if whole.is_some() || question.kind == OPTIONS || label == DENY {
+        if full_text.is_some() || question.kind == OPTIONS || label == DENY {
             write!(content, "<button name=\"choice\" value=\"{number}\">{}</button>", html(label)).ok();
         }
     }
@@ -137,12 +143,12 @@ async fn show(State(api): State<Arc<Api>>, Path(ticket): Path<String>) -> Result
         )
         .ok();
     }
-    let title = format!("{} in {} {wants}", question.session_name, question.project);
+    let title = format!("{} in {} {action}", question.session_name, question.project);
     Ok(Page { status: StatusCode::OK, title, content })
 }
 
 #[derive(Deserialize)]
-struct Given {
+struct AnswerForm {
     choice: Option<u8>,
     #[serde(default)]
     text: String,
@@ -151,22 +157,22 @@ struct Given {
 async fn answer(
     State(api): State<Arc<Api>>,
     Path(ticket): Path<String>,
-    form: Result<Form<Given>, FormRejection>,
+    form: Result<Form<AnswerForm>, FormRejection>,
 ) -> Result<Page, Page> {
-    let pass = admit(&api, &ticket)?;
+    let verified = verify_link(&api, &ticket)?;
     let bad = || {
         Page::refusal(StatusCode::BAD_REQUEST, "That is no answer. Go back and choose one, or write less.")
     };
-    let Form(given) = form.map_err(|_| bad())?;
-    let label = match given.choice {
-        Some(number) => pass.label(&api.raft, number).ok_or_else(bad)?,
-        None if given.text.trim().is_empty() => return Err(bad()),
+    let Form(form) = form.map_err(|_| bad())?;
+    let label = match form.choice {
+        Some(number) => verified.label(&api.raft, number).ok_or_else(bad)?,
+        None if form.text.trim().is_empty() => return Err(bad()),
         None => String::new(),
     };
-    let (occasion, words) = (uuid::Uuid::new_v4().to_string(), given.text.replace("\r\n", "\n"));
-    match Box::pin(pass.answer(&api.notifier, &api.raft, &occasion, (&label, &words))).await {
+    let (press_id, free_text) = (uuid::Uuid::new_v4().to_string(), form.text.replace("\r\n", "\n"));
+    match Box::pin(verified.answer(&api.notifier, &api.raft, &press_id, (&label, &free_text))).await {
         Ok(outcome) if outcome.is_answered() => {
-            Ok(Page::saying(StatusCode::OK, &outcome.to_string(), "You can close this page."))
+            Ok(Page::with_sentence(StatusCode::OK, &outcome.to_string(), "You can close this page."))
         }
         Ok(outcome) => Err(Page::refusal(StatusCode::GONE, &outcome.to_string())),
         Err(failed) => {
@@ -174,7 +180,7 @@ async fn answer(
                 "Open the link again in a moment to see whether your answer counted: {}.",
                 failed.why
             );
-            Err(Page::saying(StatusCode::SERVICE_UNAVAILABLE, "The outcome is not known", &next))
+            Err(Page::with_sentence(StatusCode::SERVICE_UNAVAILABLE, "The outcome is not known", &next))
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The leader fetches answers from the services that have buttons: one connection for each bot and each reply topic.
+//! The leader's loop that receives people's button presses and replies from Telegram and ntfy. It keeps one connection for each Telegram
+//! bot and for each ntfy reply topic. A channel is one person's destination for notifications; several channels may share a bot.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -14,10 +15,11 @@ use super::outbox::backoff;
 use super::service::{ntfy, telegram};
 use crate::leader::Term;
 
-const LOOK: Duration = Duration::from_secs(1);
-/// A connection that has lasted this long was healthy; proxies cut such connections.
-const SOUND: Duration = Duration::from_secs(30);
-/// A person may be waiting for their press to count: at most 32 s between two attempts.
+/// How often the loop checks for added and removed channels.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A connection that lasted this long counts as healthy even if it then broke, since proxies close long-lived connections.
+const HEALTHY_AFTER: Duration = Duration::from_secs(30);
+/// Limits the back-off between two connection attempts to 32 s, since a person may be waiting for a button press to take effect.
 const FAILURES_COUNTED_MAX: u32 = 5;
 
 #[derive(Clone)]
@@ -26,15 +28,16 @@ pub(super) struct Listener {
     pub(super) term: Term,
 }
 
-/// The ids of channels that share a connection, by a hash that changes when one of them does.
-fn sources(state: &State) -> BTreeMap<[u8; 32], Vec<String>> {
+/// Groups the ids of the channels that have buttons by the connection that they need. The key is a hash that changes whenever a channel
+/// of the group is added, replaced or removed.
+fn channels_by_connection(state: &State) -> BTreeMap<[u8; 32], Vec<String>> {
     let mut shared: BTreeMap<_, Vec<&ChannelRecord>> = BTreeMap::new();
     let has_buttons =
         |row: &&ChannelRecord| row.preferences.buttons_ms != 0 && row.preferences.text == Disclosure::Full;
     for row in state.channels().filter(has_buttons) {
         let to = &row.destination;
         match to.service {
-            // Telegram gives a bot's updates to one caller.
+            // Telegram allows only one reader per bot, so channels with the same bot share a connection.
             Service::Telegram => {
                 shared.entry((to.secret_url.reveal(), to.secret_token.reveal())).or_default().push(row)
             }
@@ -49,27 +52,28 @@ fn sources(state: &State) -> BTreeMap<[u8; 32], Vec<String>> {
     shared.into_values().map(source).collect()
 }
 
-/// The loop of one term.
+/// Receives answers until `stop` is cancelled at the end of this node's leadership.
 pub(crate) async fn run(term: Term, notifier: Notifier, stop: CancellationToken) {
     let listener = Listener { notifier, term };
     let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::<_, AbortHandle>::new());
     let work = async {
         loop {
-            tokio::time::sleep(LOOK).await;
-            // A press that is mistaken for a forgery is lost, so everything committed has to be applied here first.
+            tokio::time::sleep(POLL_INTERVAL).await;
+            // Wait until the state is up to date. A button of a channel that this node does not know yet would look forged, and its press
+            // would be lost.
             if listener.term.raft.linearize().await.is_ok() {
                 break;
             }
         }
         loop {
-            let wanted = listener.term.raft.read(sources);
+            let wanted = listener.term.raft.read(channels_by_connection);
             running.iter().filter(|(key, _)| !wanted.contains_key(*key)).for_each(|(_, task)| task.abort());
             running.retain(|key, task| wanted.contains_key(key) && !task.is_finished());
             for (key, ids) in wanted {
                 running.entry(key).or_insert_with(|| tasks.spawn(Box::pin(listener.clone().listen(ids))));
             }
             while tasks.try_join_next().is_some() {}
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     stop.run_until_cancelled(Box::pin(work)).await;
@@ -89,13 +93,13 @@ impl Listener {
                 }
                 _ => telegram::listen(&self, &channels).await,
             };
-            if began.elapsed() >= SOUND {
+            if began.elapsed() >= HEALTHY_AFTER {
                 failures = 0;
             }
             // One broken connection is not worth reporting; the next attempt shows whether the service is down.
             if let Some(failed) = ended.as_ref().err().filter(|_| failures > 0) {
                 for id in &ids {
-                    self.note(id, None, &failed.why).await;
+                    self.record_status(id, None, &failed.why).await;
                 }
             }
             let retry_after = ended.err().map(|failed| failed.retry_after).unwrap_or_default();
@@ -104,11 +108,13 @@ impl Listener {
         }
     }
 
-    /// Commits whatever has changed. A lost note does no harm: answers may be received twice.
-    pub(super) async fn note(&self, channel: &str, heard: Option<String>, failure: &str) {
+    /// Commits the id of the last received message, if given, and the reason why receiving fails (empty if it works), if that has
+    /// changed. Errors are ignored, since receiving an answer twice does no harm.
+    pub(super) async fn record_status(&self, channel: &str, last_message_id: Option<String>, failure: &str) {
         let known = self.term.raft.read(|state| state.channel(channel)?.progress.answers_failure.clone());
-        if heard.is_some() || known.map(|known| known.why).unwrap_or_default() != failure {
-            let note = NoteListening { channel: channel.into(), heard, failure: failure.into() };
+        if last_message_id.is_some() || known.map(|known| known.why).unwrap_or_default() != failure {
+            let note =
+                NoteListening { channel: channel.into(), heard: last_message_id, failure: failure.into() };
             Box::pin(self.term.propose(Command::NoteListening(note))).await.ok();
         }
     }

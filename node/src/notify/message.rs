@@ -1,12 +1,13 @@
-//! Composes a message's content, independent of the service. It is composed again for each attempt, using the person's current roles and
-//! no more text than the channel may have. Pure.
+//! Composes the content of a notification, independent of the service that carries it. A message is composed again for each delivery
+//! attempt, so it follows the recipient's current roles. It contains only as much as the [`Disclosure`] of the recipient's channel (their
+//! destination for notifications) allows: nothing but the kind of event, also names, or the full text. Nothing here does I/O.
 
 use serde_json::{Value, json};
 use stratavore_model::channel::{ChannelRecord, Disclosure, Priority, Service};
 use stratavore_model::inbox::{DENY, OPTIONS, PLAN, QuestionRecord};
 use stratavore_model::{EventKind, Millis, ProjectName, RecordedEvent, State, canonical, session};
 
-use super::happening::{self, Person};
+use super::classify::{self, Person};
 use super::outbox::{Batch, REMINDER};
 use super::text;
 use super::ticket::Ticket;
@@ -15,7 +16,7 @@ use crate::convert::id;
 const TITLE_BYTES_MAX: usize = 200;
 const LINE_BYTES_MAX: usize = 110;
 const LABEL_BYTES_MAX: usize = 48;
-/// With title and footer, stays within the limits of ntfy and Telegram.
+/// The longest body for ntfy and Telegram. With title and footer it stays within their limits.
 const CHAT_BYTES_MAX: usize = 3000;
 
 #[derive(Debug, Clone)]
@@ -24,23 +25,24 @@ pub(super) struct Button {
     pub(super) ticket: String,
 }
 
-/// Title, body and labels have no control characters but the body's line ends and tabs.
+/// A notification. Its title, body and button labels contain no control characters, except for line ends and tabs in the body.
 #[derive(Debug, Clone)]
 pub(crate) struct Message {
-    /// The same whenever it is repeated.
+    /// Stays the same when the message is sent again, so that receivers can detect duplicates.
     pub(super) id: String,
     pub(super) kind: &'static str,
     pub(super) at: Millis,
     pub(super) priority: Priority,
-    /// The name of an emoji.
+    /// The name of the emoji that ntfy shows with the message.
     pub(super) tag: &'static str,
     pub(super) title: String,
     pub(super) body: String,
-    /// The command to run next.
+    /// A `stratavore` command that shows more.
     hint: String,
-    /// For programs.
+    /// The events as JSON, for webhooks.
     pub(super) events: Vec<Value>,
     pub(super) buttons: Vec<Button>,
+    /// Whether a reply to the message counts as a free-text answer to its question.
     pub(super) takes_reply: bool,
     pub(super) link: Option<String>,
 }
@@ -49,9 +51,9 @@ pub(super) fn timestamp(at: Millis) -> String {
     jiff::Timestamp::from_millisecond(id::millis(at)).unwrap_or_default().to_string()
 }
 
-/// The id of a message that `what` names among those of its channel.
-fn message_id(channel: &ChannelRecord, what: &impl serde::Serialize) -> String {
-    format!("msg_{}", data_encoding::HEXLOWER.encode(&canonical::hash(&(&channel.id, what))[..10]))
+/// Derives a message id from the channel and from `key`, which must be unique among the channel's messages.
+fn message_id(channel: &ChannelRecord, key: &impl serde::Serialize) -> String {
+    format!("msg_{}", data_encoding::HEXLOWER.encode(&canonical::hash(&(&channel.id, key))[..10]))
 }
 
 impl Message {
@@ -72,12 +74,12 @@ impl Message {
         }
     }
 
-    /// Of `notify test`.
-    pub(crate) fn test(channel: &ChannelRecord, words: &str, priority: Priority, now: Millis) -> Self {
-        let body = if words.is_empty() { "This channel works." } else { words };
+    /// Creates the message that `stratavore notify test` sends.
+    pub(crate) fn test(channel: &ChannelRecord, custom_text: &str, priority: Priority, now: Millis) -> Self {
+        let body = if custom_text.is_empty() { "This channel works." } else { custom_text };
         let message = Self::new("notification.test", now, priority, "A message from Stratavore", body);
         Self {
-            id: message_id(channel, &("test", now, words)),
+            id: message_id(channel, &("test", now, custom_text)),
             body: text::cut(&message.body, CHAT_BYTES_MAX),
             ..message
         }
@@ -87,13 +89,13 @@ impl Message {
         if self.hint.is_empty() { self.id.clone() } else { format!("{}\n{}", self.hint, self.id) }
     }
 
-    /// Body and footer.
+    /// Returns the body followed by the footer.
     pub(super) fn text(&self) -> String {
         if self.body.is_empty() { self.footer() } else { format!("{}\n\n{}", self.body, self.footer()) }
     }
 }
 
-/// Writes for one channel.
+/// Composes messages for one channel.
 pub(super) struct Composer<'a> {
     pub(super) state: &'a State,
     pub(super) channel: &'a ChannelRecord,
@@ -103,9 +105,10 @@ pub(super) struct Composer<'a> {
 }
 
 impl Composer<'_> {
-    /// `events` are those of the batch; none stands for a trimmed event. No message if nothing may be disclosed any more.
+    /// Composes the message for a batch. `events` holds the batch's events, with `None` for each that was trimmed from the event log.
+    /// Returns `None` if the recipient may no longer see any of the content.
     pub(super) fn compose(&self, batch: &Batch, events: &[Option<RecordedEvent>]) -> Option<Message> {
-        let kept = events.iter().flatten().filter(|event| self.person.sees(event.project.as_ref()));
+        let kept = events.iter().flatten().filter(|event| self.person.may_view(event.project.as_ref()));
         let reminders = batch.reminders.iter().filter_map(|id| self.state.question(id)).map(|question| {
             let message = self.question(question, "Still waiting: ");
             let events = vec![json!({"question": self.question_fields(question)})];
@@ -123,7 +126,7 @@ impl Composer<'_> {
     }
 
     fn disclosure(&self, project: Option<&ProjectName>) -> Disclosure {
-        let allowed = if self.person.develops(project) { Disclosure::Full } else { Disclosure::Names };
+        let allowed = if self.person.is_developer(project) { Disclosure::Full } else { Disclosure::Names };
         self.channel.preferences.text.min(allowed)
     }
 
@@ -131,13 +134,13 @@ impl Composer<'_> {
         let disclosure = self.disclosure(event.project.as_ref());
         let runner = event.runner.and_then(|id| self.state.runner(id));
         let name = runner.map(|row| row.name.to_string()).or_else(|| event.runner.map(|id| id.to_string()));
-        let meaning = happening::meaning(self.state, event);
-        let reason = happening::failure(self.state, event).unwrap_or_else(|| event.reason.clone());
+        let effective_kind = classify::effective_kind(self.state, event);
+        let reason = classify::failure(self.state, event).unwrap_or_else(|| event.reason.clone());
         let mut fields = json!({
             "id": event.id.to_string(),
             "type": event.kind.as_str(),
             "time": timestamp(event.at),
-            "priority": happening::priority(meaning).as_str(),
+            "priority": classify::priority(effective_kind).as_str(),
         });
         if disclosure >= Disclosure::Names {
             fields["project"] = json!(event.project.as_ref().map(ProjectName::as_str));
@@ -148,7 +151,7 @@ impl Composer<'_> {
         if disclosure == Disclosure::Full {
             fields["reason"] = json!(reason);
         }
-        if let Some(question) = happening::question_id(event).and_then(|id| self.state.question(id)) {
+        if let Some(question) = classify::question_id(event).and_then(|id| self.state.question(id)) {
             fields["question"] = self.question_fields(question);
             return Message { events: vec![fields], ..self.question(question, "") };
         }
@@ -164,9 +167,14 @@ impl Composer<'_> {
             }
             _ => reason,
         };
-        let title = title(event, meaning, name.as_deref(), disclosure);
-        let message =
-            Message::new(event.kind.as_str(), event.at, happening::priority(meaning), &title, body.trim());
+        let title = title(event, effective_kind, name.as_deref(), disclosure);
+        let message = Message::new(
+            event.kind.as_str(),
+            event.at,
+            classify::priority(effective_kind),
+            &title,
+            body.trim(),
+        );
         let verb = if event.kind == EventKind::SessionWaited { "attach" } else { "describe" };
         let hint = event.runner.filter(|_| name.is_some()).map(|id| format!("stratavore {verb} {id}"));
         Message { hint: hint.unwrap_or_default(), events: vec![fields], ..message }
@@ -190,11 +198,11 @@ impl Composer<'_> {
 
     fn question(&self, question: &QuestionRecord, prefix: &str) -> Message {
         let (asked, disclosure) = (&question.asked, self.disclosure(Some(&question.project)));
-        let develops = self.person.develops(Some(&question.project));
+        let is_developer = self.person.is_developer(Some(&question.project));
         let who = format!("{} in {}", question.session_name, question.project);
         let title = match asked.kind.as_str() {
             _ if disclosure == Disclosure::Nothing => "A session has a question".to_owned(),
-            kind if kind == OPTIONS || !develops => format!("{who} has a question"),
+            kind if kind == OPTIONS || !is_developer => format!("{who} has a question"),
             PLAN => format!("{who} has a plan"),
             // Chat apps make links of what looks like an address in a title.
             _ if asked.tool.contains(['.', '/', '@', ':']) || asked.tool.is_empty() => {
@@ -215,15 +223,16 @@ impl Composer<'_> {
         }
         let (kind, title) = (EventKind::QuestionOpened, format!("{prefix}{title}"));
         let mut message =
-            Message::new(kind.as_str(), question.asked_at, happening::priority(kind), &title, &body);
+            Message::new(kind.as_str(), question.asked_at, classify::priority(kind), &title, &body);
         let is_chat = matches!(self.channel.destination.service, Service::Ntfy | Service::Telegram);
         let bound = if is_chat { CHAT_BYTES_MAX } else { usize::MAX };
-        let is_whole = !asked.truncated && message.body.len() <= bound;
+        let is_complete = !asked.truncated && message.body.len() <= bound;
         (message.tag, message.body) = ("question", text::cut(&message.body, bound));
-        if !(develops && question.is_open()) {
+        if !(is_developer && question.is_open()) {
             return message;
         }
-        let cut = if is_whole || disclosure < Disclosure::Full { "" } else { "This is only the beginning. " };
+        let cut =
+            if is_complete || disclosure < Disclosure::Full { "" } else { "This is only the beginning. " };
         message.hint = format!("{cut}stratavore inbox show {}", question.id);
         message.link = self
             .web_url
@@ -235,7 +244,7 @@ impl Composer<'_> {
                 .choices
                 .iter()
                 .zip(1..)
-                .filter(|(label, _)| is_whole || asked.kind == OPTIONS || *label == DENY);
+                .filter(|(label, _)| is_complete || asked.kind == OPTIONS || *label == DENY);
             let button = |(label, number): (&String, u8)| {
                 let label = if asked.kind == OPTIONS { format!("{number}. {label}") } else { label.clone() };
                 Some(Button {
@@ -249,16 +258,22 @@ impl Composer<'_> {
         message
     }
 
+    /// Signs the token that a button (with a `choice`) or a link (without) carries. Returns `None` if the channel has buttons turned off.
     fn ticket(&self, question: &QuestionRecord, choice: Option<u8>) -> Option<String> {
-        let lasts = Some(self.channel.preferences.buttons_ms).filter(|ms| *ms != 0)?;
+        let lifetime_ms = Some(self.channel.preferences.buttons_ms).filter(|ms| *ms != 0)?;
         let (channel, question) = (self.channel.id.clone(), question.id.clone());
-        Ticket { channel, question, choice, expires: self.now.plus(lasts) }
+        Ticket { channel, question, choice, expires: self.now.plus(lifetime_ms) }
             .sign(self.channel.secret_key.reveal())
     }
 }
 
-/// `name` is the runner's, if it may be disclosed.
-fn title(event: &RecordedEvent, meaning: EventKind, name: Option<&str>, disclosure: Disclosure) -> String {
+/// Builds the title for an event. `name` is the runner's name, if it may be disclosed.
+fn title(
+    event: &RecordedEvent,
+    effective_kind: EventKind,
+    name: Option<&str>,
+    disclosure: Disclosure,
+) -> String {
     let project = event.project.as_ref().filter(|_| disclosure >= Disclosure::Names);
     let host = event.host_name.as_ref().filter(|_| disclosure >= Disclosure::Names);
     let subject = match (name, project, host) {
@@ -267,7 +282,7 @@ fn title(event: &RecordedEvent, meaning: EventKind, name: Option<&str>, disclosu
         (_, None, Some(host)) => Some(format!("host {host}")),
         _ => None,
     };
-    let predicate = match meaning {
+    let predicate = match effective_kind {
         EventKind::QuestionOpened => "had a question",
         EventKind::SessionWaited => "waits for you at its terminal",
         EventKind::SessionTurnEnded => "has finished a turn",
@@ -282,7 +297,7 @@ fn title(event: &RecordedEvent, meaning: EventKind, name: Option<&str>, disclosu
     format!("{} {predicate}", subject.as_deref().unwrap_or("A session"))
 }
 
-/// A line for each, in their order.
+/// Joins several messages into one that has a line for each, in order.
 fn join(parts: Vec<Message>) -> Message {
     let line = |part: &Message| {
         let whole =
@@ -292,11 +307,11 @@ fn join(parts: Vec<Message>) -> Message {
     let body = parts.iter().map(line).collect::<Vec<_>>().join("\n");
     let priority = parts.iter().map(|part| part.priority).max().unwrap_or(Priority::Default);
     let at = parts.iter().map(|part| part.at).max().unwrap_or_default();
-    let asks = parts.iter().any(|part| part.hint.contains("stratavore inbox"));
+    let has_question = parts.iter().any(|part| part.hint.contains("stratavore inbox"));
     let message =
         Message::new("notification.joined", at, priority, &format!("{} notifications", parts.len()), &body);
     Message {
-        hint: if asks { "stratavore inbox".into() } else { String::new() },
+        hint: if has_question { "stratavore inbox".into() } else { String::new() },
         events: parts.into_iter().flat_map(|part| part.events).collect(),
         ..message
     }
@@ -313,7 +328,7 @@ mod tests {
     use crate::notify::settings::Settings;
 
     #[test]
-    fn trimmed_events_are_told_of_and_those_without_a_role_are_not() {
+    fn trimmed_events_are_reported_and_events_that_the_owner_may_not_see_are_dropped() {
         let request = AddChannelRequest {
             service: "slack".into(),
             url: "https://slack.example".into(),

@@ -1,4 +1,5 @@
-//! What Prometheus sees of notifications. Labels are services and outcomes, never people or channels.
+//! Prometheus metrics of notifications. They are labelled by message service and outcome, and never by person or by channel (a person's
+//! destination for notifications).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -27,7 +28,7 @@ impl Counters {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn attempt(&self, service: Service, delivered: bool) {
+    pub(super) fn count_attempt(&self, service: Service, delivered: bool) {
         *self
             .lock()
             .attempts
@@ -35,8 +36,9 @@ impl Counters {
             .or_default() += 1;
     }
 
-    pub(super) fn answer(&self, service: Service, counted: bool) {
-        *self.lock().answers.entry((service, if counted { "answered" } else { "refused" })).or_default() += 1;
+    pub(super) fn count_answer(&self, service: Service, accepted: bool) {
+        *self.lock().answers.entry((service, if accepted { "answered" } else { "refused" })).or_default() +=
+            1;
     }
 
     pub(super) fn set_waiting(&self, events: usize) {
@@ -52,8 +54,8 @@ impl Notifier {
         let samples = |counts: &ByService| -> Vec<_> {
             let pairs = counts.iter();
             pairs
-                .map(|((service, word), count)| {
-                    (labels(&[("service", service.as_str()), ("outcome", word)]), float(*count))
+                .map(|((service, outcome), count)| {
+                    (labels(&[("service", service.as_str()), ("outcome", outcome)]), float(*count))
                 })
                 .collect()
         };

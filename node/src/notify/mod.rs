@@ -1,15 +1,16 @@
-//! Notifications, and answers that come back from them.
+//! Sends notifications about events to people, and receives their answers to the questions of sessions. Each person configures channels;
+//! a channel is a destination at a message service, such as a Telegram chat or an e-mail address.
 //!
-//! ```text
-//! event log -> happening (whom it concerns) -> outbox (when, with what) -> message -> service
-//!                                 deliver: the leader's loop around these; its cursors are replicated
-//! listen (Telegram, ntfy), links (Slack, e-mail) -> ticket -> answer -> the inbox's command, as the channel's person
-//! ```
+//! To send, the leader's loop in `deliver` reads the event log. `classify` selects each channel's events, `outbox` decides when to send
+//! them, `message` composes the text, and `service` calls the message service.
+//!
+//! Answers arrive in `listen` (buttons in Telegram and ntfy) or in `links` (a web page). Both verify a signed `ticket`, and `answer` then
+//! answers the question in the name of the channel's owner.
 
 mod address;
 mod answer;
+mod classify;
 pub(crate) mod deliver;
-mod happening;
 mod http;
 pub(crate) mod links;
 pub(crate) mod listen;
@@ -27,17 +28,17 @@ use reqwest::Client;
 use stratavore_model::Millis;
 use stratavore_model::channel::Preferences;
 
-use self::http::Failed;
+use self::http::ServiceError;
 use self::metrics::Counters;
 use crate::time_zone;
 
 /// What a node needs to send messages. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Notifier {
-    /// Where browsers reach the cluster, if they do.
+    /// The base URL for links in messages, if `web.url` is configured.
     pub(crate) web_url: Option<String>,
-    /// Created on first use, since that reads all CA certificates of the machine.
-    client: Arc<OnceLock<Result<Client, Failed>>>,
+    /// Created on first use, since creating it reads all CA certificates of the machine.
+    client: Arc<OnceLock<Result<Client, ServiceError>>>,
     counters: Counters,
 }
 
@@ -46,12 +47,13 @@ impl Notifier {
         Self { web_url, client: Arc::default(), counters: Counters::default() }
     }
 
-    fn client(&self) -> Result<&Client, Failed> {
+    fn client(&self) -> Result<&Client, ServiceError> {
         self.client.get_or_init(http::client).as_ref().map_err(Clone::clone)
     }
 }
 
-/// Whether it is within the quiet hours. A node that does not know the time zone notifies rather than holds back.
+/// Whether `now` is within the channel's quiet hours. If this node does not know the time zone, the answer is no, so that messages are
+/// sent.
 pub(crate) fn is_quiet(preferences: &Preferences, now: Millis) -> bool {
     preferences.quiet.is_some_and(|hours| {
         let zone = time_zone::find(&preferences.time_zone).ok();

@@ -1,4 +1,8 @@
-//! What a channel sends next, and when: order, joining, quiet hours, reminders and retries. No I/O and no clock.
+//! The queue of one notification channel (one person's destination, such as a Telegram chat). It decides what the next message contains
+//! and when it is sent: it keeps the order, joins events, limits the rate, respects quiet hours, adds reminders of open questions, and
+//! backs off after failures. It does no I/O and reads no clock.
+//!
+//! A [`Cursor`] marks progress with two values: the last event, and the time at which the last question with a reminder was asked.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -6,10 +10,10 @@ use std::time::Duration;
 use stratavore_model::channel::{Cursor, Priority, Progress, QuietHours};
 use stratavore_model::{EventId, Millis};
 
-/// Beyond it the rest waits in the event log.
+/// When this many events are queued, no more are read; the rest stay in the event log.
 const WAITING_MAX: usize = 10_000;
 /// Up to this many open questions each get their own message, with buttons; more are joined.
-const QUESTIONS_APART_MAX: usize = 10;
+const SEPARATE_QUESTIONS_MAX: usize = 10;
 /// After [`BURST`] messages in a row, one is sent per period, and events that arrive meanwhile are joined.
 const PERIOD: Duration = Duration::from_secs(5);
 const BURST: u32 = 5;
@@ -17,9 +21,9 @@ const BACKOFF_MAX: Duration = Duration::from_secs(300);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
 pub(super) const REMINDER: Priority = Priority::High;
 
-/// An event that the channel has to be told.
+/// An event that waits to be sent. `question` is the id of the question that the event opened, if any.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Waiting {
+pub(super) struct QueuedEvent {
     pub(super) event: EventId,
     pub(super) priority: Priority,
     pub(super) question: Option<String>,
@@ -31,25 +35,25 @@ pub(super) struct Batch {
     /// The channel's cursor once this message is delivered; the message id is derived from it.
     pub(super) end: Cursor,
     pub(super) events: Vec<EventId>,
-    /// Questions.
+    /// The ids of the questions that the message reminds of.
     pub(super) reminders: Vec<String>,
 }
 
-/// What a decision depends on.
-pub(super) struct Circumstances<'a> {
-    /// Since the loop began.
+/// The time, settings and open questions that the outbox needs for a decision.
+pub(super) struct SendContext<'a> {
+    /// Monotonic time since the delivery loop started.
     pub(super) elapsed: Duration,
     pub(super) now: Millis,
     /// The lowest priority that may be sent now.
-    pub(super) floor: Priority,
-    /// Events that fit into a message.
+    pub(super) min_priority: Priority,
+    /// The most events that fit into one message.
     pub(super) joined_max: usize,
     pub(super) remind_after_ms: u64,
     /// The open questions that concern the channel, and when each was asked; oldest first.
     pub(super) open: &'a [(Millis, String)],
 }
 
-impl Circumstances<'_> {
+impl SendContext<'_> {
     fn is_open(&self, question: &str) -> bool {
         self.open.iter().any(|(_, id)| id == question)
     }
@@ -57,17 +61,20 @@ impl Circumstances<'_> {
 
 #[derive(Debug)]
 pub(super) struct Outbox {
+    /// Everything up to here is delivered.
     done: Cursor,
+    /// Where the message that is being sent ends.
     sending: Option<Cursor>,
     /// Every event up to here is in `waiting`, is done, or does not concern the channel.
     scanned: EventId,
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<QueuedEvent>,
     failures: u32,
     retry_at: Duration,
-    /// When the whole burst is available again.
-    rested_at: Duration,
-    /// When open questions were delivered: one that was held until morning gets no reminder in the same minute.
-    told: BTreeMap<String, Millis>,
+    /// The time from which [`BURST`] messages in a row may be sent again.
+    burst_restored_at: Duration,
+    /// When each open question was delivered. Its reminder counts from then, so a question that quiet hours delayed is not followed by
+    /// its reminder at once.
+    delivered_at: BTreeMap<String, Millis>,
 }
 
 impl Outbox {
@@ -79,8 +86,8 @@ impl Outbox {
             waiting: VecDeque::new(),
             failures: 0,
             retry_at: Duration::ZERO,
-            rested_at: Duration::ZERO,
-            told: BTreeMap::new(),
+            burst_restored_at: Duration::ZERO,
+            delivered_at: BTreeMap::new(),
         }
     }
 
@@ -88,88 +95,101 @@ impl Outbox {
         self.done
     }
 
-    pub(super) fn waiting(&self) -> usize {
+    pub(super) fn queued_count(&self) -> usize {
         self.waiting.len()
     }
 
-    /// The event after which the outbox wants more; none while it is full.
-    pub(super) fn reads_after(&self) -> Option<EventId> {
+    /// Returns the event after which the log is to be read next, or `None` while the queue is full.
+    pub(super) fn read_position(&self) -> Option<EventId> {
         (self.waiting.len() < WAITING_MAX).then_some(self.scanned)
     }
 
-    pub(super) fn extend(&mut self, scanned: EventId, wanted: impl IntoIterator<Item = Waiting>) {
+    pub(super) fn extend(&mut self, scanned: EventId, wanted: impl IntoIterator<Item = QueuedEvent>) {
         self.waiting.extend(wanted);
         self.scanned = scanned;
     }
 
-    /// Where the cursor could be, when nothing between there and here concerns the channel.
-    pub(super) fn passed(&self) -> Option<Cursor> {
+    /// Returns the cursor to which the channel can skip without sending anything, or `None` if it has something to send.
+    pub(super) fn skip_target(&self) -> Option<Cursor> {
         let is_idle = self.waiting.is_empty() && self.sending.is_none();
         is_idle.then_some(Cursor { event: self.scanned, ..self.done })
     }
 
-    pub(super) fn pass(&mut self, cursor: Cursor) {
+    pub(super) fn skip_to(&mut self, cursor: Cursor) {
         self.done = cursor;
     }
 
-    /// The message to send now. It stays the same until it is [`Self::delivered`].
-    pub(super) fn next(&mut self, at: &Circumstances<'_>) -> Option<Batch> {
-        if at.elapsed < self.retry_at {
+    /// Returns the batch to send now, if any. The same batch is returned until [`Self::delivered`] is called.
+    pub(super) fn next(&mut self, context: &SendContext<'_>) -> Option<Batch> {
+        if context.elapsed < self.retry_at {
             return None;
         }
-        let end = self.sending.or_else(|| self.next_end(at)).filter(|end| end.event <= self.scanned)?;
+        let end = self.sending.or_else(|| self.next_end(context)).filter(|end| end.event <= self.scanned)?;
         let events = self.waiting.iter().map(|waiting| waiting.event).take_while(|event| *event <= end.event);
-        let reminded =
-            at.open.iter().filter(|(asked, _)| (self.done.reminded.plus(1)..=end.reminded).contains(asked));
+        let reminded = context
+            .open
+            .iter()
+            .filter(|(asked, _)| (self.done.reminded.plus(1)..=end.reminded).contains(asked));
         let batch =
             Batch { end, events: events.collect(), reminders: reminded.map(|(_, id)| id.clone()).collect() };
-        // The order is kept, so an event that may wake the person is sent with everything that waits before it.
-        let wakes = self.waiting.iter().any(|waiting| waiting.priority >= at.floor)
-            || (batch.events.is_empty() && REMINDER >= at.floor);
-        wakes.then(|| {
+        // During quiet hours only a high enough priority is sent. The order is kept, so such an event also releases all events before it.
+        let may_send = self.waiting.iter().any(|waiting| waiting.priority >= context.min_priority)
+            || (batch.events.is_empty() && REMINDER >= context.min_priority);
+        may_send.then(|| {
             self.sending = Some(end);
             batch
         })
     }
 
-    fn next_end(&self, at: &Circumstances<'_>) -> Option<Cursor> {
-        let is_paced = self.rested_at.saturating_sub(at.elapsed) > PERIOD * (BURST - 1);
+    fn next_end(&self, context: &SendContext<'_>) -> Option<Cursor> {
+        let is_rate_limited = self.burst_restored_at.saturating_sub(context.elapsed) > PERIOD * (BURST - 1);
         if self.waiting.is_empty() {
             return self
-                .next_reminder(at)
-                .filter(|_| !is_paced)
+                .next_reminder(context)
+                .filter(|_| !is_rate_limited)
                 .map(|reminded| Cursor { reminded, ..self.done });
         }
-        let asks = |waiting: &Waiting| waiting.question.as_ref().is_some_and(|id| at.is_open(id));
-        let questions =
-            self.waiting.iter().filter(|waiting| asks(waiting)).take(QUESTIONS_APART_MAX + 1).count();
-        let apart = (1..=QUESTIONS_APART_MAX).contains(&questions);
-        if is_paced && !apart {
+        let has_open_question =
+            |waiting: &QueuedEvent| waiting.question.as_ref().is_some_and(|id| context.is_open(id));
+        let questions = self
+            .waiting
+            .iter()
+            .filter(|waiting| has_open_question(waiting))
+            .take(SEPARATE_QUESTIONS_MAX + 1)
+            .count();
+        let sends_separately = (1..=SEPARATE_QUESTIONS_MAX).contains(&questions);
+        if is_rate_limited && !sends_separately {
             return None;
         }
-        let joined = self.waiting.iter().take(at.joined_max).take_while(|waiting| !(apart && asks(waiting)));
+        let joined = self
+            .waiting
+            .iter()
+            .take(context.joined_max)
+            .take_while(|waiting| !(sends_separately && has_open_question(waiting)));
         let last = joined.last().or_else(|| self.waiting.front())?;
         Some(Cursor { event: last.event, ..self.done })
     }
 
-    fn next_reminder(&self, at: &Circumstances<'_>) -> Option<Millis> {
+    fn next_reminder(&self, context: &SendContext<'_>) -> Option<Millis> {
         let is_due = |(asked, id): &&(Millis, String)| {
-            let told = self.told.get(id).unwrap_or(asked);
-            at.remind_after_ms != 0 && at.now.since(*told) >= at.remind_after_ms
+            let delivered_at = self.delivered_at.get(id).unwrap_or(asked);
+            context.remind_after_ms != 0 && context.now.since(*delivered_at) >= context.remind_after_ms
         };
-        let fresh = at.open.iter().filter(|(asked, _)| *asked > self.done.reminded);
-        let due: Vec<_> = fresh.take_while(is_due).take(at.joined_max).collect();
-        let last = if due.len() > QUESTIONS_APART_MAX { due.last() } else { due.first() };
+        let not_reminded = context.open.iter().filter(|(asked, _)| *asked > self.done.reminded);
+        let due: Vec<_> = not_reminded.take_while(is_due).take(context.joined_max).collect();
+        let last = if due.len() > SEPARATE_QUESTIONS_MAX { due.last() } else { due.first() };
         last.map(|(asked, _)| *asked)
     }
 
-    pub(super) fn delivered(&mut self, at: &Circumstances<'_>) {
+    pub(super) fn delivered(&mut self, context: &SendContext<'_>) {
         let Some(end) = self.sending.take() else { return };
         let count = self.waiting.partition_point(|waiting| waiting.event <= end.event);
-        self.told.extend(self.waiting.drain(..count).filter_map(|waiting| Some((waiting.question?, at.now))));
-        self.told.retain(|id, _| at.is_open(id));
+        self.delivered_at
+            .extend(self.waiting.drain(..count).filter_map(|waiting| Some((waiting.question?, context.now))));
+        self.delivered_at.retain(|id, _| context.is_open(id));
         (self.done, self.failures) = (end, 0);
-        self.rested_at = (self.rested_at.max(at.elapsed) + PERIOD).min(at.elapsed + PERIOD * BURST);
+        self.burst_restored_at =
+            (self.burst_restored_at.max(context.elapsed) + PERIOD).min(context.elapsed + PERIOD * BURST);
     }
 
     pub(super) fn failed(&mut self, elapsed: Duration, retry_after: Duration) {
@@ -178,7 +198,7 @@ impl Outbox {
     }
 }
 
-/// The wait after an attempt that had this many failures before it.
+/// Returns the wait after a failed attempt, given the number of earlier failures in a row and the delay that the server asked for.
 pub(super) fn backoff(failures: u32, retry_after: Duration) -> Duration {
     Duration::from_secs(1 << failures.min(16)).min(BACKOFF_MAX).max(retry_after.min(RETRY_AFTER_MAX))
 }
@@ -199,9 +219,9 @@ mod tests {
         EventId { incarnation: 1, index, ordinal: 0 }
     }
 
-    /// Events of these indexes; each could be the question of its number.
-    fn offer(outbox: &mut Outbox, indexes: std::ops::RangeInclusive<u64>, priority: Priority) {
-        let waiting = |index| Waiting { event: id(index), priority, question: Some(index.to_string()) };
+    /// Queues an event for each index. Each has a question whose id is that index.
+    fn enqueue(outbox: &mut Outbox, indexes: std::ops::RangeInclusive<u64>, priority: Priority) {
+        let waiting = |index| QueuedEvent { event: id(index), priority, question: Some(index.to_string()) };
         outbox.extend(id(*indexes.end()), indexes.map(waiting));
     }
 
@@ -209,22 +229,22 @@ mod tests {
         indexes.into_iter().map(|index| (Millis(index), index.to_string())).collect()
     }
 
-    fn at(seconds: u64, open: &[(Millis, String)]) -> Circumstances<'_> {
-        Circumstances {
+    fn context_at(seconds: u64, open: &[(Millis, String)]) -> SendContext<'_> {
+        SendContext {
             elapsed: Duration::from_secs(seconds),
             now: Millis(seconds * 1000),
-            floor: Priority::Min,
+            min_priority: Priority::Min,
             joined_max: 30,
             remind_after_ms: 900_000,
             open,
         }
     }
 
-    /// Delivers all that is due; returns how many events or reminders each message has.
-    fn drain(outbox: &mut Outbox, at: &Circumstances<'_>) -> Vec<usize> {
+    /// Delivers every message that is due, and returns the number of events or reminders in each.
+    fn drain(outbox: &mut Outbox, context: &SendContext<'_>) -> Vec<usize> {
         std::iter::from_fn(|| {
-            let batch = outbox.next(at)?;
-            outbox.delivered(at);
+            let batch = outbox.next(context)?;
+            outbox.delivered(context);
             Some(batch.events.len() + batch.reminders.len())
         })
         .collect()
@@ -238,8 +258,8 @@ mod tests {
     fn events_are_joined_around_open_questions_unless_those_are_many() {
         for (open, sizes) in [(open([3, 4]), vec![2, 1, 1, 30, 6]), (open(1..=11), vec![30, 10])] {
             let mut outbox = empty();
-            offer(&mut outbox, 1..=40, Priority::Default);
-            assert_eq!(drain(&mut outbox, &at(0, &open)), sizes);
+            enqueue(&mut outbox, 1..=40, Priority::Default);
+            assert_eq!(drain(&mut outbox, &context_at(0, &open)), sizes);
         }
     }
 
@@ -248,25 +268,25 @@ mod tests {
         let mut outbox = empty();
         let sent: Vec<_> = (1..=8)
             .flat_map(|index| {
-                offer(&mut outbox, index..=index, Priority::Default);
-                drain(&mut outbox, &at(0, &[]))
+                enqueue(&mut outbox, index..=index, Priority::Default);
+                drain(&mut outbox, &context_at(0, &[]))
             })
             .collect();
         assert_eq!(sent, [1; 5]);
-        assert_eq!(drain(&mut outbox, &at(5, &[])), [3]);
-        offer(&mut outbox, 9..=10, Priority::Default);
-        assert_eq!(drain(&mut outbox, &at(5, &open([10]))), [1, 1]);
+        assert_eq!(drain(&mut outbox, &context_at(5, &[])), [3]);
+        enqueue(&mut outbox, 9..=10, Priority::Default);
+        assert_eq!(drain(&mut outbox, &context_at(5, &open([10]))), [1, 1]);
     }
 
     #[test]
     fn a_message_stays_the_same_through_a_day_of_failures_and_a_new_leader() {
         let mut outbox = empty();
-        offer(&mut outbox, 1..=2, Priority::Default);
-        let first = outbox.next(&at(0, &[])).unwrap();
-        offer(&mut outbox, 3..=9, Priority::Default);
+        enqueue(&mut outbox, 1..=2, Priority::Default);
+        let first = outbox.next(&context_at(0, &[])).unwrap();
+        enqueue(&mut outbox, 3..=9, Priority::Default);
         let mut attempts = 0;
         for second in 0..86_400 {
-            if let Some(batch) = outbox.next(&at(second, &[])) {
+            if let Some(batch) = outbox.next(&context_at(second, &[])) {
                 assert_eq!(batch, first);
                 outbox.failed(Duration::from_secs(second), Duration::ZERO);
                 attempts += 1;
@@ -274,19 +294,20 @@ mod tests {
         }
         assert!((288..300).contains(&attempts), "{attempts}");
         let mut successor = Outbox::new(&Progress { sending: Some(first.end), ..Progress::default() });
-        offer(&mut successor, 1..=1, Priority::Default);
-        assert_eq!(successor.next(&at(0, &[])), None, "it has not read all of it yet");
-        offer(&mut successor, 2..=9, Priority::Default);
-        assert_eq!(successor.next(&at(0, &[])), Some(first));
-        assert_eq!(drain(&mut successor, &at(0, &[])), [2, 7]);
+        enqueue(&mut successor, 1..=1, Priority::Default);
+        assert_eq!(successor.next(&context_at(0, &[])), None, "it has not read all of it yet");
+        enqueue(&mut successor, 2..=9, Priority::Default);
+        assert_eq!(successor.next(&context_at(0, &[])), Some(first));
+        assert_eq!(drain(&mut successor, &context_at(0, &[])), [2, 7]);
     }
 
     #[test]
     fn quiet_hours_hold_all_until_something_urgent_comes() {
-        let (mut outbox, night) = (empty(), Circumstances { floor: Priority::Urgent, ..at(0, &[]) });
-        offer(&mut outbox, 1..=3, Priority::High);
+        let (mut outbox, night) =
+            (empty(), SendContext { min_priority: Priority::Urgent, ..context_at(0, &[]) });
+        enqueue(&mut outbox, 1..=3, Priority::High);
         assert_eq!(outbox.next(&night), None);
-        offer(&mut outbox, 4..=4, Priority::Urgent);
+        enqueue(&mut outbox, 4..=4, Priority::Urgent);
         assert_eq!(drain(&mut outbox, &night), [4]);
         let hours = QuietHours { from: 22 * 60, until: 7 * 60 };
         assert_eq!(
@@ -300,19 +321,22 @@ mod tests {
     }
 
     #[test]
-    fn a_question_is_reminded_of_once_counted_from_its_delivery() {
+    fn a_question_gets_one_reminder_timed_from_its_delivery() {
         let (mut outbox, open) = (empty(), open([1, 2]));
-        offer(&mut outbox, 1..=2, Priority::High);
-        assert_eq!(drain(&mut outbox, &at(5000, &open)), [1, 1]);
-        assert_eq!(outbox.next(&at(5899, &open)), None);
-        assert_eq!(outbox.next(&Circumstances { floor: Priority::Urgent, ..at(5900, &open) }), None);
-        assert_eq!(outbox.next(&at(5900, &open[1..])).unwrap().reminders, ["2"]);
-        outbox.delivered(&at(5900, &open[1..]));
-        assert_eq!(outbox.next(&at(99_999, &open[1..])), None);
+        enqueue(&mut outbox, 1..=2, Priority::High);
+        assert_eq!(drain(&mut outbox, &context_at(5000, &open)), [1, 1]);
+        assert_eq!(outbox.next(&context_at(5899, &open)), None);
+        assert_eq!(
+            outbox.next(&SendContext { min_priority: Priority::Urgent, ..context_at(5900, &open) }),
+            None
+        );
+        assert_eq!(outbox.next(&context_at(5900, &open[1..])).unwrap().reminders, ["2"]);
+        outbox.delivered(&context_at(5900, &open[1..]));
+        assert_eq!(outbox.next(&context_at(99_999, &open[1..])), None);
     }
 
     #[test]
-    fn a_wish_for_a_pause_is_granted_for_an_hour_at_most() {
+    fn retry_after_is_respected_up_to_an_hour() {
         assert_eq!(backoff(0, Duration::from_secs(30)), Duration::from_secs(30));
         assert_eq!(backoff(0, Duration::MAX), RETRY_AFTER_MAX);
     }

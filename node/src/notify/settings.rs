@@ -1,4 +1,5 @@
-//! A request for a channel, checked and with its defaults filled in. Pure. No refusal quotes a URL or a token.
+//! Validates a request to add a notification channel (a person's destination for notifications), and fills in the defaults. URLs and
+//! tokens are secrets, so no error quotes them.
 
 use stratavore_model::channel::{Destination, Disclosure, Preferences, Priority, QuietHours, Service};
 use stratavore_model::{DAY_MS, Rejected, SecretBytes};
@@ -6,7 +7,7 @@ use stratavore_proto::v1::AddChannelRequest;
 use url::Url;
 
 use super::address;
-use super::happening::Group;
+use super::classify::Group;
 use super::service::{email, ntfy, telegram, webhook};
 use crate::convert::id;
 use crate::history::pattern;
@@ -19,19 +20,20 @@ const PATTERN_BYTES_MAX: usize = 128;
 const REMIND_AFTER_MS: u64 = 15 * 60 * 1000;
 const BUTTONS_MS_MAX: u64 = 7 * DAY_MS;
 
-/// What a request asks for.
+/// The validated settings of a channel.
 #[derive(Debug)]
 pub(crate) struct Settings {
     pub(crate) name: String,
     pub(crate) destination: Destination,
     pub(crate) preferences: Preferences,
+    /// Hints for the user about settings that were limited or will have no effect.
     pub(crate) notes: Vec<String>,
 }
 
 impl Settings {
-    /// `has_links`: browsers can reach the nodes.
+    /// Validates a request. `has_links` says whether `web.url` is configured, without which messages cannot link to an answer page.
     pub(crate) fn of(request: &AddChannelRequest, has_links: bool) -> Result<Self, Rejected> {
-        let service = word("service", &request.service, None, Service::from_word, Service::WORDS)?;
+        let service = parse_choice("service", &request.service, None, Service::from_word, Service::WORDS)?;
         let name = if request.name.is_empty() { service.as_str() } else { &request.name };
         if name.len() > NAME_BYTES_MAX
             || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
@@ -65,21 +67,22 @@ impl Settings {
     }
 }
 
-fn word<T>(
+/// Parses a field that must be one of `choices`. An empty field takes `default`.
+fn parse_choice<T>(
     field: &str,
     text: &str,
     default: Option<T>,
     parse: fn(&str) -> Option<T>,
-    words: &[&str],
+    choices: &[&str],
 ) -> Result<T, Rejected> {
     (if text.is_empty() { default } else { parse(text) }).ok_or_else(|| {
         let message = format!("{field} cannot be {:?}", super::text::cut(text, 40));
-        Rejected::bad_argument(field, message, format!("use one of {}", words.join(", ")))
+        Rejected::bad_argument(field, message, format!("use one of {}", choices.join(", ")))
     })
 }
 
 pub(crate) fn priority(field: &str, text: &str, default: Priority) -> Result<Priority, Rejected> {
-    word(field, text, Some(default), Priority::from_word, Priority::WORDS)
+    parse_choice(field, text, Some(default), Priority::from_word, Priority::WORDS)
 }
 
 fn destination(service: Service, request: &AddChannelRequest) -> Result<Destination, Rejected> {
@@ -176,7 +179,13 @@ fn preferences(request: &AddChannelRequest) -> Result<Preferences, Rejected> {
             .map(|name| id::parse("projects", name))
             .collect::<Result<_, _>>()?,
         everybody: request.everybody,
-        text: word("text", &request.text, Some(Disclosure::Full), Disclosure::from_word, Disclosure::WORDS)?,
+        text: parse_choice(
+            "text",
+            &request.text,
+            Some(Disclosure::Full),
+            Disclosure::from_word,
+            Disclosure::WORDS,
+        )?,
         min_priority: priority("min_priority", &request.min_priority, Priority::Min)?,
         quiet: (!request.quiet_hours.is_empty()).then(|| quiet_hours(&request.quiet_hours)).transpose()?,
         wake_priority: priority("wake_priority", &request.wake_priority, Priority::Urgent)?,

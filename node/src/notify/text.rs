@@ -1,4 +1,5 @@
-//! Makes untrusted text safe to show: characters that would move a cursor or reverse the text direction are escaped.
+//! Escapes and shortens untrusted text for notifications. Characters that would move a cursor, be invisible or reverse the text direction
+//! are replaced by escape sequences.
 
 use std::fmt::Write;
 
@@ -7,7 +8,7 @@ fn is_hidden(character: char) -> bool {
         || matches!(character, '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}')
 }
 
-/// With its line ends and tabs.
+/// Escapes hidden characters, but keeps line ends and tabs.
 pub(super) fn block(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
     for character in text.chars() {
@@ -20,12 +21,12 @@ pub(super) fn block(text: &str) -> String {
     shown
 }
 
-/// On one line of at most `bytes`.
+/// Escapes hidden characters, and returns a single line of at most `bytes` bytes.
 pub(super) fn line(text: &str, bytes: usize) -> String {
     cut(&block(text).replace(['\n', '\t'], " "), bytes)
 }
 
-/// At most `bytes`, with an ellipsis in place of the rest.
+/// Shortens the text to at most `bytes` bytes, and marks the cut with an ellipsis.
 pub(super) fn cut(text: &str, bytes: usize) -> String {
     if text.len() <= bytes {
         return text.to_owned();
@@ -33,14 +34,14 @@ pub(super) fn cut(text: &str, bytes: usize) -> String {
     format!("{}…", &text[..text.floor_char_boundary(bytes.saturating_sub('…'.len_utf8()))])
 }
 
-/// For Slack, which knows only these three.
-pub(super) fn without_tags(text: &str) -> String {
+/// Escapes `&`, `<` and `>`. Slack decodes only these three entities.
+pub(super) fn escape_tags(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
-/// For elements and attributes.
+/// Escapes text for the content of an HTML element or attribute.
 pub(super) fn html(text: &str) -> String {
-    without_tags(&block(text)).replace('"', "&quot;").replace('\'', "&#39;")
+    escape_tags(&block(text)).replace('"', "&quot;").replace('\'', "&#39;")
 }
 
 #[cfg(test)]
@@ -48,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_hides_or_reorders_text_is_spelled_out() {
+    fn hidden_and_reordering_characters_are_escaped() {
         assert_eq!(block("a\x1b[2J\r\nb\u{202e}\0ü"), "a\\u{1b}[2J\\r\nb\\u{202e}\\u{0}ü");
         assert_eq!(line("a\r\nBcc: b", 99), "a\\r Bcc: b");
         assert_eq!(html("<a b=\"'\">&"), "&lt;a b=&quot;&#39;&quot;&gt;&amp;");

@@ -1,28 +1,29 @@
-//! What a button or a link carries: channel, question, choice and expiry, signed with the channel's key. Nothing is
-//! stored for it. It works once because a question is answered once, and ends with its channel's key.
+//! A ticket is the signed token in a notification's button or link, with which a person answers a session's question. It names the
+//! notification channel, the question, the choice and an expiry time, and is signed with the channel's key. Tickets are not stored. A
+//! ticket works only once because a question can be answered only once, and it becomes invalid when the channel's key changes.
 
 use data_encoding::{BASE64URL_NOPAD, HEXLOWER};
 use hmac::{Hmac, Mac};
 use sha2::Sha256;
 use stratavore_model::Millis;
 
-/// Of a channel's id.
+/// The length of a channel's id.
 pub(crate) const CHANNEL_BYTES: usize = 5;
 const SIGNATURE_BYTES: usize = 16;
-/// The capacity of a Telegram button.
+/// The longest encoded ticket, which is what a Telegram button can carry.
 const TEXT_BYTES_MAX: usize = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Ticket {
     pub(super) channel: String,
     pub(super) question: String,
-    /// From 1; none for a link, where the choice is made on the page.
+    /// The number of the choice, counted from 1. `None` for a link, where the person chooses on the web page.
     pub(super) choice: Option<u8>,
-    /// In whole seconds.
+    /// Rounded up to whole seconds when the ticket is signed.
     pub(super) expires: Millis,
 }
 
-/// HMAC-SHA256.
+/// Starts an HMAC-SHA256 over `data`.
 pub(super) fn mac(key: &[u8], data: &[u8]) -> Option<Hmac<Sha256>> {
     Some(Hmac::<Sha256>::new_from_slice(key).ok()?.chain_update(data))
 }
@@ -38,7 +39,7 @@ impl Ticket {
         Some(BASE64URL_NOPAD.encode(&bytes)).filter(|text| text.len() <= TEXT_BYTES_MAX)
     }
 
-    /// The ticket, if it is signed with the key of the channel that it names. It may have expired.
+    /// Decodes a ticket, if it is signed with the key of the channel that it names. The caller must check the expiry.
     pub(super) fn verify<'a>(text: &str, key_of: impl FnOnce(&str) -> Option<&'a [u8]>) -> Option<Self> {
         let text = Some(text).filter(|text| text.len() <= TEXT_BYTES_MAX)?;
         let bytes = BASE64URL_NOPAD.decode(text.as_bytes()).ok()?;

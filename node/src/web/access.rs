@@ -1,4 +1,5 @@
-//! Authenticates HTTP requests, and detects cross-site requests from browsers.
+//! Authenticates HTTP requests, and refuses cross-site requests from browsers. A caller proves its identity with a client certificate, an
+//! API token, or the cookie of a device. A device is a browser that a person has admitted with a single-use login link.
 
 use std::net::SocketAddr;
 
@@ -15,9 +16,9 @@ use stratavore_proto::v1::RemoveDeviceRequest;
 use tokio::time::{Duration, Instant};
 use uuid::Uuid;
 
-use super::connection::{Connection, node_is_full, reached};
+use super::connection::{Connection, node_is_full, sleep_until_optional};
 use super::reply::{JSON, Problem};
-use super::{Web, files, text};
+use super::{Web, files, header_text};
 use crate::api::bearers::Holder;
 use crate::api::error::{ApiError, Kind};
 use crate::convert::{id, user};
@@ -27,17 +28,17 @@ use crate::identity::admission::{ConnectionPlace, Peer};
 const TOKEN_PREFIX: &str = "sva1.";
 const SECRET_BYTES: usize = 32;
 
-/// The extra settings of the port of the section `web`, which the API port does not have.
+/// The settings of the port for browsers, which the section `web` of the configuration opens. The API port has none.
 pub(super) struct Site {
     /// `https://HOST[:PORT]`.
     pub(super) origin: String,
     pub(super) listen: SocketAddr,
-    /// The pages behind the links in messages.
+    /// Serves the pages on which people answer a question from a link in a notification.
     pub(super) answers: axum::Router,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Through {
+pub(super) enum AuthMethod {
     Certificate,
     Token,
     Device,
@@ -46,25 +47,26 @@ pub(super) enum Through {
 #[derive(Debug, Clone)]
 pub(super) struct Caller {
     pub(super) peer: Peer,
-    pub(super) through: Through,
-    /// When the secret expires.
+    pub(super) through: AuthMethod,
+    /// When the token or cookie expires; `None` for a certificate.
     pub(super) until: Option<Instant>,
 }
 
 fn host(parts: &Parts) -> &str {
-    parts.uri.authority().map_or_else(|| text(parts, header::HOST), http::uri::Authority::as_str)
+    parts.uri.authority().map_or_else(|| header_text(parts, header::HOST), http::uri::Authority::as_str)
 }
 
 impl Site {
-    /// A third party's host name that resolves here would make their pages same-origin with ours. Reverse proxies pass on the name that
-    /// the browser used, or write the address that they dial, and no page can hide behind an address.
+    /// Refuses a `Host` header that is not ours, to prevent DNS rebinding: a foreign name that resolves to this server would make its
+    /// owner's pages same-origin with ours. An IP address with our port is accepted, since some reverse proxies send that, and an
+    /// attacker's page cannot have it as its origin.
     pub(super) fn check_host(&self, parts: &Parts) -> Result<(), Problem> {
         let name = |authority: &str| {
             authority.parse::<http::uri::Authority>().ok().map(|at| at.host().to_lowercase())
         };
         let own = self.origin.split_once("://").and_then(|(_, authority)| name(authority));
-        let is_dialled = host(parts).parse().is_ok_and(|at: SocketAddr| at.port() == self.listen.port());
-        if is_dialled
+        let is_own_address = host(parts).parse().is_ok_and(|at: SocketAddr| at.port() == self.listen.port());
+        if is_own_address
             || name(host(parts)).is_some_and(|asked| asked == "localhost" || Some(&asked) == own.as_ref())
         {
             return Ok(());
@@ -82,7 +84,7 @@ impl Site {
         self.origin.starts_with("https:")
     }
 
-    /// The prefix keeps neighbouring host names from setting it.
+    /// With the prefix `__Host-`, browsers do not let other hosts of the same domain set the cookie.
     fn cookie_name(&self) -> &'static str {
         if self.is_https() { "__Host-stratavore" } else { "stratavore" }
     }
@@ -102,74 +104,75 @@ impl Site {
     }
 }
 
-/// Browsers send cookies and certificates regardless of which page makes the request, and name that page.
+/// Refuses a request that a page of another site has made. Browsers attach cookies and certificates to such requests too, but reveal
+/// their source in `Origin` and `Sec-Fetch-Site`.
 pub(super) fn check_origin(parts: &Parts, site: Option<&Site>) -> Result<(), Problem> {
     let own = site.map_or_else(|| format!("https://{}", host(parts)), |site| site.origin.clone());
     let is_own = parts.headers.get(header::ORIGIN).is_none_or(|origin| origin.as_bytes() == own.as_bytes());
-    if is_own && matches!(text(parts, "sec-fetch-site"), "" | "same-origin" | "none") {
+    if is_own && matches!(header_text(parts, "sec-fetch-site"), "" | "same-origin" | "none") {
         return Ok(());
     }
     let message = "pages of other sites may not call this API";
     Err(Problem::new(Kind::PermissionDenied, "foreign_origin", message, &format!("open the page at {own}")))
 }
 
-/// Only text of this form is looked up.
+/// Whether the text has the form of a secret. Anything else is refused without a lookup.
 fn is_secret(digits: &str) -> bool {
     digits.len() == 2 * SECRET_BYTES && digits.bytes().all(|digit| digit.is_ascii_hexdigit())
 }
 
-fn unknown(message: &str, next: &str) -> Problem {
+fn unauthenticated(message: &str, next: &str) -> Problem {
     Problem::new(Kind::Unauthenticated, "unauthenticated", message, next)
 }
 
 fn no_longer_admitted() -> Problem {
-    unknown("this token or device is unknown, revoked or expired", HOW_TO_GET_IN)
+    unauthenticated("this token or device is unknown, revoked or expired", LOGIN_HINT)
 }
 
-const HOW_TO_GET_IN: &str = "browser: `stratavore ui`; telephone: `stratavore ui --phone`; program: `stratavore token create --role api --as ROLE`";
+const LOGIN_HINT: &str = "browser: `stratavore ui`; telephone: `stratavore ui --phone`; program: `stratavore token create --role api --as ROLE`";
 
 impl Web {
-    /// A token takes precedence over the certificate, so that `curl` with both does what it says.
+    /// Authenticates a request. A token takes precedence over a certificate, so that a client that sends both acts as the token's user.
     pub(super) async fn identify(&self, parts: &Parts, connection: &Connection) -> Result<Caller, Problem> {
         let cookie = self.site.as_ref().and_then(|site| site.cookie(parts));
-        // Other schemes are a reverse proxy's own login.
-        let token = text(parts, header::AUTHORIZATION).split_once(' ');
+        // Ignore schemes other than `Bearer`, since they belong to a reverse proxy's own login.
+        let token = header_text(parts, header::AUTHORIZATION).split_once(' ');
         let token =
             token.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")).map(|(_, token)| token.trim());
         let (through, holder) = match (token, connection.certified(), cookie) {
             (Some(token), ..) if token.strip_prefix(TOKEN_PREFIX).is_some_and(is_secret) => {
-                (Through::Token, self.api.holder(BearerKind::Token, token).await?)
+                (AuthMethod::Token, self.api.holder(BearerKind::Token, token).await?)
             }
             (None, Some(peer), _) => {
-                return Ok(Caller { peer: peer.clone(), through: Through::Certificate, until: None });
+                return Ok(Caller { peer: peer.clone(), through: AuthMethod::Certificate, until: None });
             }
             (_, None, Some(secret)) if is_secret(secret) => {
-                (Through::Device, self.api.holder(BearerKind::Device, secret).await?)
+                (AuthMethod::Device, self.api.holder(BearerKind::Device, secret).await?)
             }
             (None, None, None) => {
-                return Err(unknown("the request has no certificate, token or cookie", HOW_TO_GET_IN));
+                return Err(unauthenticated("the request has no certificate, token or cookie", LOGIN_HINT));
             }
             _ => return Err(no_longer_admitted()),
         };
         let Holder { peer, expires_at } = holder.ok_or_else(no_longer_admitted)?;
         let left = Duration::from_millis(expires_at.0.saturating_sub(self.api.clock.now().0));
         let caller = Caller { peer, through, until: Some(Instant::now() + left) };
-        connection.proved(&caller, &self.connections)?;
+        connection.register_caller(&caller, &self.connections)?;
         Ok(caller)
     }
 
-    /// Registers one call among the node's connections, so that it is cut like them. The caller may have sent the body slowly, so its
-    /// identity is checked again.
-    pub(super) fn enter(&self, caller: &Caller) -> Result<ConnectionPlace, Problem> {
-        let place = self.connections.enter(Some(&caller.peer)).ok_or_else(node_is_full)?;
-        self.check_still_admitted(caller).map(|()| place)
+    /// Registers a call as if it were a connection, so that the node cancels it when the caller is removed or loses a role. The caller's
+    /// identity is checked again, since it may have been revoked while a slow request body arrived.
+    pub(super) fn register_call(&self, caller: &Caller) -> Result<ConnectionPlace, Problem> {
+        let registration = self.connections.enter(Some(&caller.peer)).ok_or_else(node_is_full)?;
+        self.check_still_admitted(caller).map(|()| registration)
     }
 
-    /// Resolves when a call must end, with the reason.
-    pub(super) async fn cut_off(&self, caller: &Caller, place: &ConnectionPlace) -> Problem {
+    /// Waits until a call must be cancelled, and returns the reason.
+    pub(super) async fn call_cancelled(&self, caller: &Caller, registration: &ConnectionPlace) -> Problem {
         tokio::select! {
-            () = place.token().cancelled() => {}
-            () = reached(caller.until) => {}
+            () = registration.token().cancelled() => {}
+            () = sleep_until_optional(caller.until) => {}
             () = self.tasks.token().cancelled() => {}
         }
         self.check_still_admitted(caller).err().unwrap_or_else(Problem::interrupted)
@@ -188,9 +191,9 @@ impl Web {
         let actor = &caller.peer.actor;
         let roles = self.api.raft.read(|state| user::roles_to_proto(Roles::of(state, actor)));
         let (through, device) = match caller.through {
-            Through::Certificate => ("certificate", String::new()),
-            Through::Token => ("token", String::new()),
-            Through::Device => ("device", bearer::id_of(&caller.peer.spki).to_string()),
+            AuthMethod::Certificate => ("certificate", String::new()),
+            AuthMethod::Token => ("token", String::new()),
+            AuthMethod::Device => ("device", bearer::id_of(&caller.peer.spki).to_string()),
         };
         json!({
             "name": if let Actor::User(name) = actor { name.to_string() } else { actor.to_string() },
@@ -203,7 +206,7 @@ impl Web {
         })
     }
 
-    /// Trades the secret of a link for a cookie.
+    /// Exchanges the secret of a login link for a device cookie.
     pub(super) async fn login(&self, body: &[u8]) -> Result<Response, Problem> {
         #[derive(Deserialize)]
         struct Login {
@@ -211,28 +214,32 @@ impl Web {
         }
         let Login { secret } = super::json::parse(body)?;
         let Some(site) = &self.site else {
-            return Err(unknown("this port admits no browser by a link", HOW_TO_GET_IN));
+            return Err(unauthenticated("this port admits no browser by a link", LOGIN_HINT));
         };
-        let spent = || {
-            unknown("this link was used already, or has expired", "run `stratavore ui --phone` for a new one")
+        let link_used_error = || {
+            unauthenticated(
+                "this link was used already, or has expired",
+                "run `stratavore ui --phone` for a new one",
+            )
         };
         let link = if is_secret(&secret) { self.api.holder(BearerKind::Link, &secret).await? } else { None };
-        let link = link.ok_or_else(spent)?;
-        let own = id::random::<SECRET_BYTES>().map_err(|error| ApiError::Internal(error.to_string()))?;
-        let own = HEXLOWER.encode(&own);
-        match self.api.admit_device(&link, &own).await {
-            Err(ApiError::Rejected(lost)) if lost.code == Code::TokenUsed => Err(spent()),
+        let link = link.ok_or_else(link_used_error)?;
+        let device_secret =
+            id::random::<SECRET_BYTES>().map_err(|error| ApiError::Internal(error.to_string()))?;
+        let device_secret = HEXLOWER.encode(&device_secret);
+        match self.api.admit_device(&link, &device_secret).await {
+            Err(ApiError::Rejected(rejected)) if rejected.code == Code::TokenUsed => Err(link_used_error()),
             Err(error) => Err(error.into()),
             Ok(()) => {
-                let cookie = site.set_cookie(&own, DEVICE_MS / 1000);
+                let cookie = site.set_cookie(&device_secret, DEVICE_MS / 1000);
                 Ok((cookie, [(header::CONTENT_TYPE, JSON)], r#"{"key":""}"#).into_response())
             }
         }
     }
 
     pub(super) async fn logout(&self, caller: &Caller) -> Result<Response, Problem> {
-        let Some(site) = self.site.as_ref().filter(|_| caller.through == Through::Device) else {
-            return Err(Problem::bad(
+        let Some(site) = self.site.as_ref().filter(|_| caller.through == AuthMethod::Device) else {
+            return Err(Problem::bad_argument(
                 "",
                 "only a browser can log out",
                 "end a token with `stratavore token revoke`",

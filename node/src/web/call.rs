@@ -1,4 +1,5 @@
-//! Dispatches an RPC by name to its function of [`Api`]. The list comes from the .proto files, so a new RPC changes nothing here.
+//! Dispatches an HTTP request to the function of [`Api`] that has the name of its RPC. The list of RPCs is generated from the .proto
+//! files, so a new RPC needs no change here.
 
 use std::sync::Arc;
 
@@ -12,17 +13,19 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::api::error::ApiError;
-use crate::api::{Answers, Api};
+use crate::api::{Api, ResponseStream};
 use crate::identity::admission::Peer;
 
-/// Messages are encoded protobuf here: the common form of typed and dynamic messages.
+/// A call's responses, encoded as protobuf. The API uses typed messages and the JSON layer dynamic ones, and both can convert to this
+/// form.
 pub(super) type Replies = BoxStream<'static, Result<Vec<u8>, ApiError>>;
 
 pub(super) struct Call {
     pub(super) api: Arc<Api>,
     pub(super) peer: Peer,
+    /// The encoded request, or the first message of a client stream.
     pub(super) first: Vec<u8>,
-    /// Further messages, if the caller streams too.
+    /// The further messages of a client stream.
     pub(super) more: mpsc::Receiver<Vec<u8>>,
 }
 
@@ -30,43 +33,44 @@ fn decoded<T: Message + Default>(bytes: &[u8]) -> Result<T, ApiError> {
     T::decode(bytes).map_err(|error| ApiError::Internal(error.to_string()))
 }
 
-fn encoded<T: Message + 'static>(answers: Answers<T>) -> Replies {
-    answers.map_ok(|answer| answer.encode_to_vec()).boxed()
+fn encoded<T: Message + 'static>(responses: ResponseStream<T>) -> Replies {
+    responses.map_ok(|response| response.encode_to_vec()).boxed()
 }
 
-/// A caller may leave the first message out of the URL, and send it like the others.
-fn all<T: Message + Default + 'static>(
+/// Builds the client stream. An empty `first` is skipped, since a caller may send the first message through the stream instead of with
+/// the HTTP request.
+fn request_stream<T: Message + Default + 'static>(
     first: Vec<u8>,
     more: mpsc::Receiver<Vec<u8>>,
 ) -> BoxStream<'static, T> {
-    let all = stream::iter((!first.is_empty()).then_some(first)).chain(ReceiverStream::new(more));
-    all.filter_map(|bytes| std::future::ready(decoded(&bytes).ok())).boxed()
+    let requests = stream::iter((!first.is_empty()).then_some(first)).chain(ReceiverStream::new(more));
+    requests.filter_map(|bytes| std::future::ready(decoded(&bytes).ok())).boxed()
 }
 
 macro_rules! services {
     ($($module:ident::$service:ident in $server:ident
         unary { $($method:ident($request:ident) -> $response:ident,)* }
-        streaming { $($many:ident($asked:ident) -> $item:ident as $stream:ident,)* }
-        duplex { $($both:ident($up:ident) -> $down:ident as $duplex:ident,)* }
+        streaming { $($streaming_method:ident($streaming_request:ident) -> $item:ident as $stream:ident,)* }
+        duplex { $($duplex_method:ident($duplex_request:ident) -> $duplex_response:ident as $duplex:ident,)* }
     )*) => {
         /// The services of the API, by their full names.
         pub(super) const SERVICES: &[&str] = &[$(v1::$module::SERVICE_NAME,)*];
 
-        fn by_function(name: &str, call: Call) -> BoxFuture<'static, Result<Replies, ApiError>> {
+        fn dispatch(name: &str, call: Call) -> BoxFuture<'static, Result<Replies, ApiError>> {
             let Call { api, peer, first, more } = call;
             match name {
                 $($(stringify!($method) => Box::pin(async move {
                     let who = api.authorize(&peer, stringify!($method)).await?;
-                    let answer = Box::pin(api.$method(who, decoded::<v1::$request>(&first)?)).await?;
-                    Ok(stream::iter([Ok(answer.encode_to_vec())]).boxed())
+                    let response = Box::pin(api.$method(who, decoded::<v1::$request>(&first)?)).await?;
+                    Ok(stream::iter([Ok(response.encode_to_vec())]).boxed())
                 }),)*
-                $(stringify!($many) => Box::pin(async move {
-                    let who = api.authorize(&peer, stringify!($many)).await?;
-                    Box::pin(api.$many(who, decoded::<v1::$asked>(&first)?)).await.map(encoded)
+                $(stringify!($streaming_method) => Box::pin(async move {
+                    let who = api.authorize(&peer, stringify!($streaming_method)).await?;
+                    Box::pin(api.$streaming_method(who, decoded::<v1::$streaming_request>(&first)?)).await.map(encoded)
                 }),)*
-                $(stringify!($both) => Box::pin(async move {
-                    let who = api.authorize(&peer, stringify!($both)).await?;
-                    Box::pin(api.$both(who, all::<v1::$up>(first, more))).await.map(encoded)
+                $(stringify!($duplex_method) => Box::pin(async move {
+                    let who = api.authorize(&peer, stringify!($duplex_method)).await?;
+                    Box::pin(api.$duplex_method(who, request_stream::<v1::$duplex_request>(first, more))).await.map(encoded)
                 }),)*)*
                 _ => Box::pin(std::future::ready(Err(ApiError::NoMethod(format!("{name} is not a method of this node"))))),
             }
@@ -76,7 +80,7 @@ macro_rules! services {
 
 stratavore_proto::api_services!(services);
 
-/// `ListRunners` is `list_runners`.
+/// Converts a name such as `ListRunners` to `list_runners`.
 pub(super) fn snake_case(name: &str) -> String {
     let mut snake = String::new();
     for letter in name.chars() {
@@ -90,7 +94,7 @@ pub(super) fn snake_case(name: &str) -> String {
 
 impl Call {
     pub(super) fn start(self, rpc: &MethodDescriptor) -> BoxFuture<'static, Result<Replies, ApiError>> {
-        by_function(&snake_case(rpc.name()), self)
+        dispatch(&snake_case(rpc.name()), self)
     }
 }
 

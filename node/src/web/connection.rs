@@ -1,5 +1,6 @@
-//! One HTTP connection. Until a request on it has presented a valid secret, it holds a pre-auth slot and can be evicted like an idle
-//! handshake; from then on it is among the node's connections, and is cut with its identity.
+//! Serves one HTTP connection. Until its client has authenticated, the connection holds one of a limited number of pre-authentication
+//! slots, and the node may close it to make space for a newer one. After that it is registered under the caller's identity, and the node
+//! closes it when that identity is removed or loses a role.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -23,23 +24,31 @@ use crate::identity::admission::{ConnectionPlace, Connections, Peer};
 use crate::listen::preauth::PreauthSlot;
 use crate::server::tasks::TaskKind;
 
-/// From one request to the next. Longer than reverse proxies keep idle connections, so that they close first.
-const IDLE: Duration = Duration::from_secs(130);
+/// The longest wait for the next request. It is longer than reverse proxies keep idle connections, so that the proxy closes first.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(130);
 /// Grace period for responses in flight when the node stops or a secret expires.
-const LAST_ANSWER: Duration = Duration::from_secs(1);
-/// What a connection can make the node hold unread, in either version of HTTP.
+const CLOSE_GRACE: Duration = Duration::from_secs(1);
+/// The most unread bytes that the node buffers for a connection, in both HTTP/1.1 and HTTP/2.
 const UNREAD_BYTES_MAX: u32 = 64 * 1024;
 const STREAMS_MAX: u32 = 128;
 
-enum Standing {
-    Unauthenticated { slot: PreauthSlot, until: Instant },
-    Known { peer: Peer, slot: ConnectionPlace, until: Option<Instant> },
-    KeptElsewhere,
+enum AuthState {
+    Unauthenticated {
+        slot: PreauthSlot,
+        until: Instant,
+    },
+    Authenticated {
+        peer: Peer,
+        slot: ConnectionPlace,
+        until: Option<Instant>,
+    },
+    /// The gRPC server owns the connection, and closes it when necessary.
+    OwnedByGrpc,
 }
 
 pub(super) struct Connection {
     certified: Option<Peer>,
-    standing: watch::Sender<Standing>,
+    auth_state: watch::Sender<AuthState>,
 }
 
 pub(super) fn node_is_full() -> Problem {
@@ -52,59 +61,60 @@ pub(super) fn node_is_full() -> Problem {
 }
 
 impl Connection {
-    pub(super) fn kept_elsewhere(certified: Option<Peer>) -> Self {
-        Self { certified, standing: watch::Sender::new(Standing::KeptElsewhere) }
+    pub(super) fn owned_by_grpc(certified: Option<Peer>) -> Self {
+        Self { certified, auth_state: watch::Sender::new(AuthState::OwnedByGrpc) }
     }
 
-    /// The peer, if it has presented a certificate.
+    /// Returns the client's identity, if it has presented a certificate.
     pub(super) const fn certified(&self) -> Option<&Peer> {
         self.certified.as_ref()
     }
 
-    pub(super) fn heard(&self) {
-        self.standing.send_if_modified(|standing| {
-            let Standing::Unauthenticated { slot, until } = standing else { return false };
+    /// Restarts the idle timer of an unauthenticated connection.
+    pub(super) fn record_activity(&self) {
+        self.auth_state.send_if_modified(|auth_state| {
+            let AuthState::Unauthenticated { slot, until } = auth_state else { return false };
             slot.heard();
-            *until = Instant::now() + IDLE;
+            *until = Instant::now() + IDLE_TIMEOUT;
             true
         });
     }
 
-    /// A reverse proxy sends different people's requests in turn: the connection then belongs to the latest. Streams are registered
-    /// separately.
-    pub(super) fn proved(&self, caller: &Caller, connections: &Connections) -> Result<(), Problem> {
-        match &*self.standing.borrow() {
+    /// Registers the connection under a caller that has authenticated. A reverse proxy sends the requests of several people over one
+    /// connection, which then belongs to the latest of them. Each call is also registered on its own.
+    pub(super) fn register_caller(&self, caller: &Caller, connections: &Connections) -> Result<(), Problem> {
+        match &*self.auth_state.borrow() {
             _ if self.certified.is_some() => return Ok(()),
-            Standing::Known { peer, .. } if *peer == caller.peer => return Ok(()),
-            Standing::Unauthenticated { slot, .. } => slot.proved(),
-            Standing::Known { .. } | Standing::KeptElsewhere => {}
+            AuthState::Authenticated { peer, .. } if *peer == caller.peer => return Ok(()),
+            AuthState::Unauthenticated { slot, .. } => slot.proved(),
+            AuthState::Authenticated { .. } | AuthState::OwnedByGrpc => {}
         }
         let slot = connections.enter(Some(&caller.peer)).ok_or_else(node_is_full)?;
-        let until = caller.until.map(|until| until + LAST_ANSWER);
-        self.standing.send_replace(Standing::Known { peer: caller.peer.clone(), slot, until });
+        let until = caller.until.map(|until| until + CLOSE_GRACE);
+        self.auth_state.send_replace(AuthState::Authenticated { peer: caller.peer.clone(), slot, until });
         Ok(())
     }
 
-    async fn must_end(&self) {
-        let mut standing = self.standing.subscribe();
+    async fn wait_for_cancellation(&self) {
+        let mut auth_state = self.auth_state.subscribe();
         loop {
-            let (cut, until) = match &*standing.borrow_and_update() {
-                Standing::Unauthenticated { slot, until } => (slot.evicted().clone(), Some(*until)),
-                Standing::Known { slot, until, .. } => (slot.token().clone(), *until),
-                Standing::KeptElsewhere => return,
+            let (cancellation, until) = match &*auth_state.borrow_and_update() {
+                AuthState::Unauthenticated { slot, until } => (slot.evicted().clone(), Some(*until)),
+                AuthState::Authenticated { slot, until, .. } => (slot.token().clone(), *until),
+                AuthState::OwnedByGrpc => return,
             };
             tokio::select! {
                 biased;
-                _ = standing.changed() => {}
-                () = cut.cancelled() => return,
-                () = reached(until) => return,
+                _ = auth_state.changed() => {}
+                () = cancellation.cancelled() => return,
+                () = sleep_until_optional(until) => return,
             }
         }
     }
 }
 
-/// Never completes if there is no time.
-pub(super) async fn reached(time: Option<Instant>) {
+/// Sleeps until `time`, or forever if it is `None`.
+pub(super) async fn sleep_until_optional(time: Option<Instant>) {
     match time {
         Some(time) => tokio::time::sleep_until(time).await,
         None => std::future::pending().await,
@@ -116,7 +126,7 @@ fn builder() -> Builder<TokioExecutor> {
     builder
         .http1()
         .timer(TokioTimer::new())
-        .header_read_timeout(IDLE)
+        .header_read_timeout(IDLE_TIMEOUT)
         .max_buf_size(UNREAD_BYTES_MAX as usize);
     builder
         .http2()
@@ -132,36 +142,39 @@ fn builder() -> Builder<TokioExecutor> {
 }
 
 impl Web {
-    /// Takes over a connection, after its handshake if it had one.
+    /// Serves a connection in a new task. Its TLS handshake, if any, is already complete.
     pub(crate) fn serve(
         &self,
         io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         certified: Option<Peer>,
         slot: PreauthSlot,
     ) {
-        let standing = match &certified {
-            None => Standing::Unauthenticated { slot, until: Instant::now() + IDLE },
+        let auth_state = match &certified {
+            None => AuthState::Unauthenticated { slot, until: Instant::now() + IDLE_TIMEOUT },
             Some(peer) => {
                 slot.proved();
                 let Some(slot) = self.connections.enter(Some(peer)) else { return };
-                Standing::Known { peer: peer.clone(), slot, until: None }
+                AuthState::Authenticated { peer: peer.clone(), slot, until: None }
             }
         };
-        let connection = Arc::new(Connection { certified, standing: watch::Sender::new(standing) });
-        let (web, asked, stop) = (self.clone(), connection.clone(), self.tasks.token().clone());
+        let connection = Arc::new(Connection { certified, auth_state: watch::Sender::new(auth_state) });
+        let (web, shared_connection, stop) = (self.clone(), connection.clone(), self.tasks.token().clone());
         let service = service_fn(move |request: http::Request<Incoming>| {
-            web.clone().answer(request.map(Body::new), asked.clone()).map(Ok::<_, Infallible>).boxed()
+            web.clone()
+                .handle(request.map(Body::new), shared_connection.clone())
+                .map(Ok::<_, Infallible>)
+                .boxed()
         });
         let mut serving =
             Box::pin(builder().serve_connection_with_upgrades(TokioIo::new(io), service).into_owned());
         self.tasks.spawn_infallible(TaskKind::Web, async move {
             tokio::select! {
                 _ = serving.as_mut() => return,
-                () = connection.must_end() => return,
+                () = connection.wait_for_cancellation() => return,
                 () = stop.cancelled() => {}
             }
             serving.as_mut().graceful_shutdown();
-            tokio::time::timeout(LAST_ANSWER, serving).await.ok();
+            tokio::time::timeout(CLOSE_GRACE, serving).await.ok();
         });
     }
 }

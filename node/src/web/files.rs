@@ -26,11 +26,11 @@ struct File {
     etag: String,
 }
 
-/// Compressed once, when the first browser comes.
+/// The files by name. They are compressed once, at the first request.
 static FILES: LazyLock<BTreeMap<Cow<'static, str>, File>> = LazyLock::new(|| {
     let file = |name: Cow<'static, str>| {
         let embedded = Dist::get(&name)?;
-        // Weak, since it stands for both encodings.
+        // The ETag is weak, since the plain and the compressed response share it.
         let etag = format!("W/\"{}\"", HEXLOWER.encode(&embedded.metadata.sha256_hash()[..8]));
         let plain = Bytes::from_owner(embedded.data);
         let gzip = reply::gzip(&plain, Compression::default()).filter(|gzip| gzip.len() < plain.len());
@@ -39,7 +39,7 @@ static FILES: LazyLock<BTreeMap<Cow<'static, str>, File>> = LazyLock::new(|| {
     Dist::iter().filter_map(file).collect()
 });
 
-/// Changes with the files, so that a page that stayed open over an upgrade notices it.
+/// Returns a hash of all files. A page that stayed open during an upgrade compares it to notice that it is outdated.
 pub(super) fn version() -> &'static str {
     static VERSION: LazyLock<String> = LazyLock::new(|| {
         let mut all = Sha256::new();
@@ -70,9 +70,9 @@ pub(super) fn serve(parts: &Parts) -> Result<Response, Problem> {
         "" => "index.html",
         name => name,
     };
-    let file = FILES.get(name).ok_or_else(Problem::no_path)?;
+    let file = FILES.get(name).ok_or_else(Problem::unknown_path)?;
     if !matches!(parts.method, Method::GET | Method::HEAD) {
-        return Err(Problem::other_method("GET, HEAD".to_owned()));
+        return Err(Problem::method_not_allowed("GET, HEAD".to_owned()));
     }
     let headers = [
         (header::CONTENT_TYPE, media_type(name)),
@@ -80,7 +80,7 @@ pub(super) fn serve(parts: &Parts) -> Result<Response, Problem> {
         (header::CACHE_CONTROL, "no-cache"),
         (header::VARY, "accept-encoding"),
     ];
-    if super::text(parts, header::IF_NONE_MATCH).split(',').any(|known| known.trim() == file.etag) {
+    if super::header_text(parts, header::IF_NONE_MATCH).split(',').any(|known| known.trim() == file.etag) {
         return Ok((StatusCode::NOT_MODIFIED, headers).into_response());
     }
     Ok(match file.gzip.clone().filter(|_| reply::accepts_gzip(parts)) {

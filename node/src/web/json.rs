@@ -1,4 +1,5 @@
-//! Messages as JSON: protobuf's mapping, with the names of the .proto files, numbers as numbers, and defaults written out.
+//! Converts between JSON and protobuf messages for the REST API. It uses protobuf's standard JSON mapping, except that fields keep their
+//! names from the .proto files, 64-bit integers are numbers, and default values are written out.
 
 use http::request::Parts;
 use prost::Message;
@@ -9,24 +10,24 @@ use serde_json::{Map, Value};
 use uuid::Uuid;
 
 use super::reply::Problem;
-use super::routes::Found;
+use super::routes::RouteMatch;
 use crate::api::REQUEST_BYTES_MAX;
 use crate::api::error::ApiError;
 
-/// Query parameters that are not fields.
+/// Query parameters that have a meaning of their own and do not name a field of the request.
 const RESERVED: [&str; 3] = ["request", "key", "channel"];
 
-const DESCRIBED: &str = "/api/v1/openapi.json describes every request";
+const OPENAPI_HINT: &str = "/api/v1/openapi.json describes every request";
 
 const OPTIONS: SerializeOptions = SerializeOptions::new()
     .use_proto_field_name(true)
     .stringify_64_bit_integers(false)
     .skip_default_fields(false);
 
-/// An encoded message as one line of JSON.
-pub(super) fn text(shape: MessageDescriptor, encoded: &[u8]) -> Result<String, ApiError> {
+/// Converts an encoded protobuf message to one line of JSON.
+pub(super) fn to_text(descriptor: MessageDescriptor, encoded: &[u8]) -> Result<String, ApiError> {
     let failed = |error: &dyn std::fmt::Display| ApiError::Internal(error.to_string());
-    let message = DynamicMessage::decode(shape, encoded).map_err(|error| failed(&error))?;
+    let message = DynamicMessage::decode(descriptor, encoded).map_err(|error| failed(&error))?;
     let mut serializer = serde_json::Serializer::new(Vec::new());
     message.serialize_with_options(&mut serializer, &OPTIONS).map_err(|error| failed(&error))?;
     String::from_utf8(serializer.into_inner()).map_err(|error| failed(&error))
@@ -34,13 +35,19 @@ pub(super) fn text(shape: MessageDescriptor, encoded: &[u8]) -> Result<String, A
 
 pub(super) fn parse<T: serde::de::DeserializeOwned>(text: &[u8]) -> Result<T, Problem> {
     serde_json::from_slice(text)
-        .map_err(|error| Problem::bad("body", format!("unexpected JSON: {error}"), DESCRIBED))
+        .map_err(|error| Problem::bad_argument("body", format!("unexpected JSON: {error}"), OPENAPI_HINT))
 }
 
-/// The message that `value` stands for, encoded. It gets `request_id`, or a new one, where it lacks one.
-pub(super) fn encode(shape: &MessageDescriptor, value: Value, request_id: &str) -> Result<Vec<u8>, Problem> {
-    let mut message = DynamicMessage::deserialize(shape.clone(), value)
-        .map_err(|error| Problem::bad("body", format!("this is no {}: {error}", shape.name()), DESCRIBED))?;
+/// Converts JSON to an encoded protobuf message. An empty field `request_id` is set to the given id, or to a random one if that is empty
+/// too.
+pub(super) fn encode(
+    descriptor: &MessageDescriptor,
+    value: Value,
+    request_id: &str,
+) -> Result<Vec<u8>, Problem> {
+    let mut message = DynamicMessage::deserialize(descriptor.clone(), value).map_err(|error| {
+        Problem::bad_argument("body", format!("this is no {}: {error}", descriptor.name()), OPENAPI_HINT)
+    })?;
     fill_request_id(&mut message, request_id);
     let encoded = message.encode_to_vec();
     if encoded.len() > REQUEST_BYTES_MAX {
@@ -62,71 +69,79 @@ fn fill_request_id(message: &mut DynamicMessage, given: &str) {
     }
 }
 
-/// The request of a call: the body or the parameter `request`, overridden by the query, which is overridden by the path.
-pub(super) fn request(found: &Found, parts: &Parts, body: &[u8]) -> Result<Vec<u8>, Problem> {
-    let shape = found.rpc.input();
+/// Builds the encoded request of a call. It starts from the JSON in the body or in the parameter `request`. Query parameters override its
+/// fields, and values from the path override both.
+pub(super) fn request(found: &RouteMatch, parts: &Parts, body: &[u8]) -> Result<Vec<u8>, Problem> {
+    let descriptor = found.rpc.input();
     let mut object: Map<String, Value> = match super::parameter(parts, "request") {
         _ if !body.is_empty() => parse(body)?,
         Some(text) => parse(text.as_bytes())?,
         None => Map::new(),
     };
     let mut texts = Vec::new();
-    for (alias, _) in found.renames.iter().filter(|(alias, _)| shape.get_field_by_name(alias).is_none()) {
+    for (alias, _) in found.aliases.iter().filter(|(alias, _)| descriptor.get_field_by_name(alias).is_none())
+    {
         match object.remove(*alias) {
             Some(Value::String(text)) => texts.push(((*alias).to_owned(), text)),
-            Some(_) => return Err(Problem::bad(alias, format!("{alias} is not a string"), DESCRIBED)),
+            Some(_) => {
+                return Err(Problem::bad_argument(alias, format!("{alias} is not a string"), OPENAPI_HINT));
+            }
             None => {}
         }
     }
     let query = super::query(parts).into_owned();
     texts.extend(query.filter(|(name, _)| !RESERVED.contains(&name.as_str())));
-    texts.extend(found.named.iter().map(|(name, text)| ((*name).to_owned(), text.clone())));
+    texts.extend(found.path_values.iter().map(|(name, text)| ((*name).to_owned(), text.clone())));
     for (name, text) in texts {
-        let unknown = || Problem::bad(&name, format!("{} has no field {name:?}", shape.name()), DESCRIBED);
-        put(&mut object, &fields(&shape, found.renames, &name).ok_or_else(unknown)?, text);
+        let unknown = || {
+            Problem::bad_argument(&name, format!("{} has no field {name:?}", descriptor.name()), OPENAPI_HINT)
+        };
+        put(&mut object, &fields(&descriptor, found.aliases, &name).ok_or_else(unknown)?, text);
     }
-    encode(&shape, Value::Object(object), super::text(parts, "idempotency-key"))
+    encode(&descriptor, Value::Object(object), super::header_text(parts, "idempotency-key"))
 }
 
-/// The path to the field that a parameter names, such as `read.stale`. Fields of a `filter` need no prefix.
+/// Resolves a parameter name such as `read.stale` to the chain of nested fields that it names. The fields of a `filter` may be named
+/// without that prefix.
 pub(super) fn fields(
-    shape: &MessageDescriptor,
-    renames: &[(&str, &str)],
+    descriptor: &MessageDescriptor,
+    aliases: &[(&str, &str)],
     name: &str,
 ) -> Option<Vec<FieldDescriptor>> {
-    let name = renames.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, field)| field);
+    let name = aliases.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, field)| field);
     let walk = |path: &str| {
-        let (mut way, mut within) = (Vec::new(), Some(shape.clone()));
+        let (mut field_path, mut parent) = (Vec::new(), Some(descriptor.clone()));
         for step in path.split('.') {
-            let field = within?.get_field_by_name(step).filter(|field| !field.is_map())?;
-            within = field.kind().as_message().cloned();
-            if within.is_some() && field.is_list() {
+            let field = parent?.get_field_by_name(step).filter(|field| !field.is_map())?;
+            parent = field.kind().as_message().cloned();
+            if parent.is_some() && field.is_list() {
                 return None;
             }
-            way.push(field);
+            field_path.push(field);
         }
-        within.is_none().then_some(way)
+        parent.is_none().then_some(field_path)
     };
     walk(name).or_else(|| walk(&format!("filter.{name}")))
 }
 
-/// A value that does not fit the field is inserted as it is, and refused with the rest of the message.
-fn put(object: &mut Map<String, Value>, way: &[FieldDescriptor], text: String) {
-    let Some((field, further)) = way.split_first() else { return };
+/// Sets a nested field from the text of a parameter. Text that does not fit the field's type is inserted as a string, so that [`encode`]
+/// refuses it later.
+fn put(object: &mut Map<String, Value>, field_path: &[FieldDescriptor], text: String) {
+    let Some((field, rest)) = field_path.split_first() else { return };
     let slot = object.entry(field.name()).or_insert(Value::Null);
-    if !further.is_empty() {
+    if !rest.is_empty() {
         if slot.is_null() {
             *slot = Value::Object(Map::new());
         }
         if let Value::Object(inner) = slot {
-            put(inner, further, text);
+            put(inner, rest, text);
         }
         return;
     }
     let value = match field.kind() {
         Kind::Bool => text.parse().map_or(Value::String(text), Value::Bool),
         Kind::Enum(choices) => {
-            // `running` for RUNNER_STATE_RUNNING.
+            // Accept the short form, such as `running` for RUNNER_STATE_RUNNING.
             let long = format!("{}_{text}", super::call::snake_case(choices.name())).to_uppercase();
             Value::String(if choices.get_value_by_name(&long).is_some() { long } else { text })
         }

@@ -1,4 +1,5 @@
-//! The port of the section `web`: with the operator's own certificate, or plain behind a reverse proxy.
+//! Listens on the port for browsers, which the section `web` of the configuration opens. The port uses the operator's own TLS
+//! certificate, or plain HTTP behind a reverse proxy.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -24,8 +25,8 @@ use crate::server::tasks::{TaskKind, Tasks};
 
 const PORT: Port = Port { name: "web", flag: "STRATAVORE_WEB__LISTEN", key: "web.listen" };
 
-/// Public certificates are renewed every few weeks, by a program that knows nothing of this one.
-const READ_AGAIN: Duration = Duration::from_secs(60);
+/// How often the certificate files are read again. A tool such as certbot replaces them every few weeks without notifying the node.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(crate) struct Listener {
     socket: TcpListener,
@@ -57,7 +58,7 @@ fn load(certificate: &Path, key: &Path) -> Result<Arc<ServerConfig>, String> {
 
 impl Tls {
     fn current(&mut self) -> TlsAcceptor {
-        if self.read_at.elapsed() >= READ_AGAIN {
+        if self.read_at.elapsed() >= RELOAD_INTERVAL {
             self.read_at = Instant::now();
             match load(&self.files.0, &self.files.1) {
                 Ok(config) => self.config = config,
@@ -69,7 +70,7 @@ impl Tls {
 }
 
 impl Listener {
-    /// None where the section names no port.
+    /// Binds the port. Returns `None` if `web.listen` is not set.
     ///
     /// # Errors
     /// The port is taken, or the certificate cannot be used.
@@ -89,7 +90,7 @@ impl Listener {
         Ok(Some(Self { socket: listen::tcp(PORT, address)?, address, origin, tls }))
     }
 
-    /// Accepts until `tasks` end.
+    /// Accepts connections until `tasks` is cancelled. `answers` serves the pages behind the links in notifications.
     pub(crate) async fn run(
         mut self,
         web: Web,
@@ -121,12 +122,12 @@ impl Listener {
 }
 
 async fn handshake(web: Web, tls: TlsAcceptor, tcp: TcpStream, slot: PreauthSlot) {
-    let handshaken = tokio::select! {
-        handshaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(tcp)) => handshaken,
+    let result = tokio::select! {
+        result = tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(tcp)) => result,
         () = slot.evicted().cancelled() => return,
         () = web.tasks.token().cancelled() => return,
     };
-    if let Ok(Ok(stream)) = handshaken {
+    if let Ok(Ok(stream)) = result {
         web.serve(stream, None, slot);
     }
 }

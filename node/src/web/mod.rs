@@ -1,7 +1,8 @@
-//! HTTP: the API as REST, server-sent events and WebSockets, and the web page's files.
+//! The node's HTTP server. It serves the API as REST, server-sent events and WebSockets, and the files of the web page.
 //!
-//! Requests come from the API port, with or without a certificate, and from the port of the section `web`. Routes, JSON and the OpenAPI
-//! document are generated from the descriptors of the .proto files, and every call ends in the same function of [`Api`] that gRPC calls.
+//! Requests arrive on the API port, with or without a client certificate, and on the port for browsers that the section `web` of the
+//! configuration opens. Routes, JSON and the OpenAPI document are derived from the .proto files, and every call ends in the same function
+//! of [`Api`] that gRPC calls.
 
 mod access;
 mod call;
@@ -33,16 +34,16 @@ use crate::api::{Api, REQUEST_BYTES_MAX};
 use crate::identity::admission::{Connections, Peer};
 use crate::server::tasks::Tasks;
 
-/// What all paths of the API begin with.
+/// The prefix of all API paths.
 const PREFIX: &str = "/api/v1/";
 
-/// Bytes are a third longer as base64, and a request may be written with blanks.
+/// Twice the limit for protobuf, since base64 makes bytes a third longer and JSON may contain white space.
 const BODY_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX;
 /// Maximum body size read from an unauthenticated caller.
-const STRANGER_BODY_BYTES_MAX: usize = 64 * 1024;
+const ANONYMOUS_BODY_BYTES_MAX: usize = 64 * 1024;
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; \
+const CONTENT_SECURITY_POLICY_VALUE: &str = "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; \
                       font-src 'self'; connect-src 'self'; manifest-src 'self'; base-uri 'none'; form-action 'self'; \
                       frame-ancestors 'none'";
 
@@ -54,7 +55,7 @@ pub(crate) struct Web {
     streams: Arc<Streams>,
     /// The tasks that serve connections.
     tasks: Tasks,
-    /// None on the API port.
+    /// The settings of the port for browsers; `None` on the API port.
     site: Option<Arc<Site>>,
 }
 
@@ -65,23 +66,27 @@ impl std::fmt::Debug for Web {
 }
 
 impl Web {
-    /// For the API port.
+    /// Creates the server for the API port.
     pub(crate) fn new(api: Arc<Api>, connections: Connections, tasks: Tasks) -> Self {
         Self { api, connections, streams: Arc::default(), tasks, site: None }
     }
 
-    /// Answers a request on a connection that the gRPC server keeps.
-    pub(crate) async fn answer_certified(self, request: Request<Body>, peer: Option<Peer>) -> Response {
-        self.answer(request, Arc::new(Connection::kept_elsewhere(peer))).await
+    /// Handles a request that arrived on a connection of the gRPC server. `peer` is the identity from the client certificate.
+    pub(crate) async fn handle_on_grpc_connection(
+        self,
+        request: Request<Body>,
+        peer: Option<Peer>,
+    ) -> Response {
+        self.handle(request, Arc::new(Connection::owned_by_grpc(peer))).await
     }
 
-    async fn answer(self, request: Request<Body>, connection: Arc<Connection>) -> Response {
-        connection.heard();
+    async fn handle(self, request: Request<Body>, connection: Arc<Connection>) -> Response {
+        connection.record_activity();
         let mut response =
             Box::pin(self.route(request, &connection)).await.unwrap_or_else(Problem::into_response);
         let headers = response.headers_mut();
         for (name, value) in [
-            (header::CONTENT_SECURITY_POLICY, POLICY),
+            (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY_VALUE),
             (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
             (header::REFERRER_POLICY, "same-origin"),
             (header::CACHE_CONTROL, "no-store"),
@@ -99,7 +104,7 @@ impl Web {
             let mut response =
                 Problem::new(Kind::Unauthenticated, "unauthenticated", "gRPC needs a certificate", next)
                     .into_response();
-            // A gRPC client reads these, and without them would take the answer for the start of a stream.
+            // Without these headers a gRPC client would treat the response as the start of a stream.
             response
                 .headers_mut()
                 .insert("grpc-status", HeaderValue::from(tonic::Code::Unauthenticated as i32));
@@ -111,7 +116,7 @@ impl Web {
         if let Some(site) = &self.site {
             site.check_host(&parts)?;
             if parts.uri.path().starts_with("/answer/") {
-                let body = read(&parts, body, STRANGER_BODY_BYTES_MAX).await?;
+                let body = read_body(&parts, body, ANONYMOUS_BODY_BYTES_MAX).await?;
                 let Ok(response) =
                     site.answers.clone().oneshot(Request::from_parts(parts, Body::from(body))).await;
                 return Ok(response);
@@ -124,13 +129,13 @@ impl Web {
         match (&parts.method, path.as_str()) {
             (&Method::GET, "openapi.json") => return Ok(reply::json(&parts, openapi::document())),
             (&Method::POST, "login") => {
-                return Box::pin(self.login(&read(&parts, body, STRANGER_BODY_BYTES_MAX).await?)).await;
+                return Box::pin(self.login(&read_body(&parts, body, ANONYMOUS_BODY_BYTES_MAX).await?)).await;
             }
             _ => {}
         }
-        // Boxed, or each long-polling call would hold memory for all of these futures.
+        // These futures are boxed, since each long-polling call would otherwise hold memory for all of them while it waits.
         let caller = Box::pin(self.identify(&parts, connection)).await?;
-        let body = read(&parts, body, BODY_BYTES_MAX).await?;
+        let body = read_body(&parts, body, BODY_BYTES_MAX).await?;
         match (&parts.method, path.as_str(), path.strip_prefix("channels/")) {
             (&Method::GET, "whoami", _) => Ok(reply::json(&parts, self.whoami(&caller).to_string().into())),
             (&Method::POST, "logout", _) => Box::pin(self.logout(&caller)).await,
@@ -145,13 +150,14 @@ impl Web {
         if found.rpc.is_server_streaming() {
             return self.stream(parts, caller, found.rpc, request).await;
         }
-        // Some calls long-poll, and their connection may be shared with another person.
-        let place = self.enter(&caller)?;
+        // Register the call itself, so that it can be cancelled. It may wait for long, and meanwhile a proxy may use its connection for
+        // another person.
+        let registration = self.register_call(&caller)?;
         let answer = tokio::select! {
             answer = call::unary(self.api.clone(), caller.peer.clone(), &found.rpc, request) => answer?,
-            why = self.cut_off(&caller, &place) => return Err(why),
+            why = self.call_cancelled(&caller, &registration) => return Err(why),
         };
-        Ok(reply::json(&parts, json::text(found.rpc.output(), &answer)?.into()))
+        Ok(reply::json(&parts, json::to_text(found.rpc.output(), &answer)?.into()))
     }
 }
 
@@ -159,12 +165,12 @@ pub(crate) fn is_grpc(headers: &http::HeaderMap) -> bool {
     headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }
 
-/// A header's text; empty if it is missing or not ASCII.
-fn text(parts: &Parts, name: impl header::AsHeaderName) -> &str {
+/// Returns a header's value, or an empty string if it is missing or not ASCII.
+fn header_text(parts: &Parts, name: impl header::AsHeaderName) -> &str {
     parts.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
-/// The query's names and values, decoded.
+/// Returns the decoded names and values of the query string.
 fn query(parts: &Parts) -> url::form_urlencoded::Parse<'_> {
     url::form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes())
 }
@@ -173,12 +179,14 @@ fn parameter(parts: &Parts, name: &str) -> Option<String> {
     query(parts).find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
 }
 
-async fn read(parts: &Parts, body: Body, limit: usize) -> Result<Bytes, Problem> {
-    if text(parts, header::CONTENT_LENGTH).parse().is_ok_and(|length: usize| length > limit) {
+async fn read_body(parts: &Parts, body: Body, limit: usize) -> Result<Bytes, Problem> {
+    if header_text(parts, header::CONTENT_LENGTH).parse().is_ok_and(|length: usize| length > limit) {
         return Err(Problem::too_large(limit));
     }
-    let late = |_| Problem::bad("body", "the request's body did not arrive within 30 s", "send it again");
-    let read = tokio::time::timeout(BODY_TIMEOUT, axum::body::to_bytes(body, limit)).await.map_err(late)?;
-    // The other cause is a broken connection, where nobody reads the answer.
+    let timed_out =
+        |_| Problem::bad_argument("body", "the request's body did not arrive within 30 s", "send it again");
+    let read =
+        tokio::time::timeout(BODY_TIMEOUT, axum::body::to_bytes(body, limit)).await.map_err(timed_out)?;
+    // Reading also fails if the connection broke, but then nobody sees this error.
     read.map_err(|_| Problem::too_large(limit))
 }

@@ -1,4 +1,4 @@
-//! The OpenAPI document, from the descriptors and the table of routes.
+//! Generates the OpenAPI document of the REST API from the protobuf descriptors and the table of routes.
 
 use std::sync::LazyLock;
 
@@ -11,10 +11,11 @@ use super::json::fields;
 use super::reply::JSON;
 use super::routes::{ROUTES, RPCS, placeholder};
 
-const STREAM: &str = "Server-sent events, or a WebSocket after an upgrade. The data of each message is a";
+const STREAM_DESCRIPTION: &str =
+    "Server-sent events, or a WebSocket after an upgrade. The data of each message is a";
 
 pub(super) fn document() -> Bytes {
-    static DOCUMENT: LazyLock<Bytes> = LazyLock::new(|| Document::default().whole().to_string().into());
+    static DOCUMENT: LazyLock<Bytes> = LazyLock::new(|| Document::default().build().to_string().into());
     DOCUMENT.clone()
 }
 
@@ -24,7 +25,7 @@ struct Document {
     paths: Map<String, Value>,
 }
 
-/// The leading and trailing comments of an item in the .proto file.
+/// Returns the leading and trailing comments of an item in a .proto file. `path` is the item's location in the file's descriptor.
 fn comment(file: &FileDescriptor, path: &[i32]) -> String {
     let mut locations = file.file_descriptor_proto().source_code_info.iter().flat_map(|info| &info.location);
     let Some(location) = locations.find(|location| location.path == path) else { return String::new() };
@@ -33,7 +34,7 @@ fn comment(file: &FileDescriptor, path: &[i32]) -> String {
     words.collect::<Vec<_>>().join(" ")
 }
 
-fn described(mut value: Value, description: String) -> Value {
+fn with_description(mut value: Value, description: String) -> Value {
     if !description.is_empty() {
         value["description"] = description.into();
     }
@@ -48,38 +49,37 @@ fn content(schema: &Value) -> Value {
     json!({ JSON: { "schema": schema } })
 }
 
-fn strings(names: &[&str]) -> Value {
+fn object_of_strings(names: &[&str]) -> Value {
     let properties: Map<_, _> =
         names.iter().map(|name| ((*name).to_owned(), json!({"type": "string"}))).collect();
     json!({"type": "object", "properties": properties, "required": names})
 }
 
 impl Document {
-    fn whole(mut self) -> Value {
-        for (verb, template, rpc, renames) in ROUTES {
+    fn build(mut self) -> Value {
+        for (verb, template, rpc, aliases) in ROUTES {
             if let Some(rpc) = RPCS.get(*rpc) {
                 let id = format!(
                     "{}_{}",
                     verb.to_lowercase(),
                     template.replace('/', "_").replace('{', "by_").replace('}', "")
                 );
-                self.operation(verb, template, rpc, renames, &id);
+                self.operation(verb, template, rpc, aliases, &id);
             }
         }
         for (name, rpc) in RPCS.iter() {
             self.operation("POST", &format!("rpc/{name}"), rpc, &[], name);
         }
         let roles = json!({"type": "object", "description": "As the message Roles."});
-        let mut caller = strings(&["name", "through", "device", "version", "page"]);
+        let mut caller = object_of_strings(&["name", "through", "device", "version", "page"]);
         caller["properties"]["roles"] = roles;
         caller["properties"]["time_unix_ms"] = json!({"type": "integer", "format": "int64"});
-        let answers =
-            json!({"200": {"description": "The caller.", "content": content(&caller)}, "default": refusal()});
+        let responses = json!({"200": {"description": "The caller.", "content": content(&caller)}, "default": error_response()});
         self.paths.insert(
             format!("{PREFIX}whoami"),
-            json!({"get": {"operationId": "whoami", "responses": answers}}),
+            json!({"get": {"operationId": "whoami", "responses": responses}}),
         );
-        let error = strings(&["code", "reason", "message", "next_step", "field"]);
+        let error = object_of_strings(&["code", "reason", "message", "next_step", "field"]);
         self.schemas.insert(
             "Error".to_owned(),
             json!({"type": "object", "properties": {"error": error}, "required": ["error"]}),
@@ -108,13 +108,13 @@ impl Document {
         verb: &str,
         template: &str,
         rpc: &MethodDescriptor,
-        renames: &[(&str, &str)],
+        aliases: &[(&str, &str)],
         id: &str,
     ) {
         let (request, response) = (rpc.input(), self.message(&rpc.output()));
-        let answer = match rpc.is_server_streaming() {
+        let success = match rpc.is_server_streaming() {
             true => {
-                json!({"description": format!("{STREAM} {}.", rpc.output().name()), "content": {"text/event-stream": {}}})
+                json!({"description": format!("{STREAM_DESCRIPTION} {}.", rpc.output().name()), "content": {"text/event-stream": {}}})
             }
             false => json!({"description": rpc.output().name(), "content": content(&response)}),
         };
@@ -128,42 +128,43 @@ impl Document {
             "operationId": id,
             "summary": rpc.name(),
             "tags": [rpc.parent_service().name()],
-            "responses": {"200": answer, "default": refusal()},
+            "responses": {"200": success, "default": error_response()},
         });
-        let mut names: Vec<_> = renames.iter().map(|(alias, _)| (*alias).to_owned()).collect();
+        let mut names: Vec<_> = aliases.iter().map(|(alias, _)| (*alias).to_owned()).collect();
         if matches!(verb, "GET" | "DELETE") {
-            names.extend(flattened(&request));
+            names.extend(query_parameter_names(&request));
         } else {
             operation["requestBody"] = json!({"content": content(&self.message(&request))});
         }
-        let taken: Vec<_> = in_path.iter().filter_map(|name| fields(&request, renames, name)).collect();
+        let path_fields: Vec<_> = in_path.iter().filter_map(|name| fields(&request, aliases, name)).collect();
         for name in names {
-            let way = fields(&request, renames, &name).filter(|way| !taken.contains(way));
-            if let Some(field) = way.as_ref().and_then(|way| way.last()) {
+            let field_path =
+                fields(&request, aliases, &name).filter(|field_path| !path_fields.contains(field_path));
+            if let Some(field) = field_path.as_ref().and_then(|field_path| field_path.last()) {
                 parameters.push(json!({"name": name, "in": "query", "schema": self.field(field)}));
             }
         }
         operation["parameters"] = parameters.into();
         let path = self.paths.entry(format!("{PREFIX}{template}")).or_insert_with(|| json!({}));
-        path[verb.to_lowercase()] = described(operation, comment(&rpc.parent_file(), rpc.path()));
+        path[verb.to_lowercase()] = with_description(operation, comment(&rpc.parent_file(), rpc.path()));
     }
 
-    fn message(&mut self, shape: &MessageDescriptor) -> Value {
-        let name = shape.full_name().trim_start_matches("stratavore.v1.");
+    fn message(&mut self, descriptor: &MessageDescriptor) -> Value {
+        let name = descriptor.full_name().trim_start_matches("stratavore.v1.");
         if !self.schemas.contains_key(name) {
-            // Inserted first, in case the message is recursive.
+            // Insert a placeholder first, so that a recursive message does not recurse forever.
             self.schemas.insert(name.to_owned(), Value::Null);
             let properties: Map<_, _> =
-                shape.fields().map(|field| (field.name().to_owned(), self.field(&field))).collect();
+                descriptor.fields().map(|field| (field.name().to_owned(), self.field(&field))).collect();
             let mut schema =
                 json!({"type": "object", "properties": properties, "additionalProperties": false});
-            let mut description = comment(&shape.parent_file(), shape.path());
-            for choice in shape.oneofs().filter(|choice| choice.fields().len() > 1) {
+            let mut description = comment(&descriptor.parent_file(), descriptor.path());
+            for choice in descriptor.oneofs().filter(|choice| choice.fields().len() > 1) {
                 let names: Vec<_> = choice.fields().map(|field| field.name().to_owned()).collect();
                 description =
                     format!("{description} At most one of: {}.", names.join(", ")).trim().to_owned();
             }
-            schema = described(schema, description);
+            schema = with_description(schema, description);
             self.schemas.insert(name.to_owned(), schema);
         }
         reference(name)
@@ -172,15 +173,15 @@ impl Document {
     fn field(&mut self, field: &FieldDescriptor) -> Value {
         let schema = match field.kind() {
             Kind::Message(entry) if field.is_map() => {
-                json!({"type": "object", "additionalProperties": self.one(&entry.map_entry_value_field().kind())})
+                json!({"type": "object", "additionalProperties": self.value_schema(&entry.map_entry_value_field().kind())})
             }
-            kind if field.is_list() => json!({"type": "array", "items": self.one(&kind)}),
-            kind => self.one(&kind),
+            kind if field.is_list() => json!({"type": "array", "items": self.value_schema(&kind)}),
+            kind => self.value_schema(&kind),
         };
-        described(schema, comment(&field.parent_file(), field.path()))
+        with_description(schema, comment(&field.parent_file(), field.path()))
     }
 
-    fn one(&mut self, kind: &Kind) -> Value {
+    fn value_schema(&mut self, kind: &Kind) -> Value {
         match kind {
             Kind::Double | Kind::Float => json!({"type": "number"}),
             Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => json!({"type": "integer", "format": "int32"}),
@@ -190,7 +191,7 @@ impl Document {
             Kind::Bool => json!({"type": "boolean"}),
             Kind::String => json!({"type": "string"}),
             Kind::Bytes => json!({"type": "string", "format": "byte"}),
-            Kind::Message(shape) => self.message(shape),
+            Kind::Message(descriptor) => self.message(descriptor),
             Kind::Enum(choices) => {
                 json!({"type": "string", "enum": choices.values().map(|value| value.name().to_owned()).collect::<Vec<_>>()})
             }
@@ -198,12 +199,12 @@ impl Document {
     }
 }
 
-fn refusal() -> Value {
+fn error_response() -> Value {
     json!({"description": "A refusal: what happened, and the next step.", "content": content(&reference("Error"))})
 }
 
-/// The names of a request's fields in a query, two levels deep.
-fn flattened(request: &MessageDescriptor) -> Vec<String> {
+/// Returns the query parameter names for a request's fields, including those of directly nested messages, such as `read.stale`.
+fn query_parameter_names(request: &MessageDescriptor) -> Vec<String> {
     let names = |field: FieldDescriptor| match field.kind() {
         Kind::Message(inner) => {
             inner.fields().map(|part| format!("{}.{}", field.name(), part.name())).collect()

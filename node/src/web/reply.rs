@@ -1,4 +1,4 @@
-//! Converts replies and refusals to HTTP responses.
+//! Builds the HTTP responses of the REST API: JSON, compressed where that helps, and errors.
 
 use std::io::Write;
 
@@ -15,23 +15,23 @@ use crate::api::error::{ApiError, Kind, Refusal};
 
 pub(super) const JSON: &str = "application/json";
 
-/// Smaller answers fit a few packets anyway.
+/// Smaller responses are not compressed, since they fit into a few packets anyway.
 const COMPRESSED_FROM_BYTES: usize = 4 * 1024;
 
-/// A message may quote the request, which can be large.
+/// The length limit for the texts of an error, which may quote a large request.
 const MESSAGE_CHARS_MAX: usize = 1024;
 
-/// A refusal with its status.
+/// An API error with its HTTP status.
 #[derive(Debug)]
 pub(super) struct Problem {
     status: StatusCode,
     refusal: Box<Refusal>,
-    /// With 405: the methods that the path has.
+    /// For status 405: the value of the `Allow` header.
     allow: String,
 }
 
-/// The name of the gRPC code, and the status.
-const fn of_kind(kind: Kind) -> (&'static str, StatusCode) {
+/// Returns the name of the gRPC code and the HTTP status for a kind of error.
+const fn code_and_status(kind: Kind) -> (&'static str, StatusCode) {
     match kind {
         Kind::InvalidArgument => ("INVALID_ARGUMENT", StatusCode::BAD_REQUEST),
         Kind::OutOfRange => ("OUT_OF_RANGE", StatusCode::BAD_REQUEST),
@@ -51,7 +51,7 @@ const fn of_kind(kind: Kind) -> (&'static str, StatusCode) {
 
 impl From<Refusal> for Problem {
     fn from(refusal: Refusal) -> Self {
-        Self { status: of_kind(refusal.kind).1, refusal: Box::new(refusal), allow: String::new() }
+        Self { status: code_and_status(refusal.kind).1, refusal: Box::new(refusal), allow: String::new() }
     }
 }
 
@@ -72,12 +72,13 @@ impl Problem {
         Refusal::new(kind, reason, message.into(), next).into()
     }
 
-    pub(super) fn bad(field: &str, message: impl Into<String>, next: &str) -> Self {
+    pub(super) fn bad_argument(field: &str, message: impl Into<String>, next: &str) -> Self {
         Rejected::bad_argument(field, message.into(), next).into()
     }
 
     pub(super) fn too_large(limit: usize) -> Self {
-        let problem = Self::bad("body", format!("the request has more than {limit} bytes"), "send less");
+        let problem =
+            Self::bad_argument("body", format!("the request has more than {limit} bytes"), "send less");
         Self { status: StatusCode::PAYLOAD_TOO_LARGE, ..problem }
     }
 
@@ -86,11 +87,11 @@ impl Problem {
         Self::new(Kind::Unavailable, "interrupted", message, "call again")
     }
 
-    pub(super) fn no_path() -> Self {
+    pub(super) fn unknown_path() -> Self {
         Self::new(Kind::NotFound, "unknown_path", "there is no such path", "/api/v1/openapi.json lists them")
     }
 
-    pub(super) fn other_method(allow: String) -> Self {
+    pub(super) fn method_not_allowed(allow: String) -> Self {
         let problem = Self::new(
             Kind::InvalidArgument,
             "unknown_method",
@@ -100,12 +101,12 @@ impl Problem {
         Self { status: StatusCode::METHOD_NOT_ALLOWED, allow, ..problem }
     }
 
-    /// `{"error": {…}}`, on one line.
+    /// Formats the error as `{"error": {…}}`, on one line.
     pub(super) fn text(&self) -> String {
         let Refusal { kind, reason, message, next, field, .. } = &*self.refusal;
         let clipped = |text: &str| text.chars().take(MESSAGE_CHARS_MAX).collect::<String>();
         let error = json!({
-            "code": of_kind(*kind).0, "reason": reason, "message": clipped(message), "next_step": clipped(next),
+            "code": code_and_status(*kind).0, "reason": reason, "message": clipped(message), "next_step": clipped(next),
             "field": clipped(field),
         });
         json!({ "error": error }).to_string()
@@ -125,7 +126,7 @@ impl Problem {
 }
 
 pub(super) fn accepts_gzip(parts: &Parts) -> bool {
-    super::text(parts, header::ACCEPT_ENCODING).split(',').any(|coding| {
+    super::header_text(parts, header::ACCEPT_ENCODING).split(',').any(|coding| {
         let (name, weight) = coding.split_once(";q=").unwrap_or((coding, "1"));
         name.trim() == "gzip" && weight.trim().parse().is_ok_and(|weight: f32| weight > 0.0)
     })
@@ -138,8 +139,8 @@ pub(super) fn gzip(bytes: &[u8], level: Compression) -> Option<Bytes> {
 }
 
 pub(super) fn json(parts: &Parts, text: Bytes) -> Response {
-    let is_worth_it = text.len() >= COMPRESSED_FROM_BYTES && accepts_gzip(parts);
-    match is_worth_it.then(|| gzip(&text, Compression::fast())).flatten() {
+    let should_compress = text.len() >= COMPRESSED_FROM_BYTES && accepts_gzip(parts);
+    match should_compress.then(|| gzip(&text, Compression::fast())).flatten() {
         Some(packed) => {
             ([(header::CONTENT_TYPE, JSON), (header::CONTENT_ENCODING, "gzip")], packed).into_response()
         }

@@ -1,4 +1,5 @@
-//! Maps paths to RPCs. Every RPC is `POST rpc/NAME`; the table adds the paths that people expect.
+//! Maps the paths of the REST API to RPCs. Every RPC is available as `POST rpc/NAME`, and [`ROUTES`] adds conventional resource paths for
+//! the common ones.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -13,10 +14,10 @@ use super::reply::Problem;
 pub(super) type Route = (&'static str, &'static str, &'static str, &'static [(&'static str, &'static str)]);
 
 pub(super) const ROUTES: &[Route] = &[
-    // Paths that the predecessor's users know.
+    // Aliases for clients of the earlier product that this one replaces.
     ("GET", "health", "CheckHealth", &[]),
     ("GET", "status", "GetStatus", &[]),
-    // Every loop wakes at every change, so there is nothing to trigger: the answer is the state that they work on.
+    // The cluster reconciles after every change by itself, so this call has nothing to trigger and only returns the status.
     ("POST", "reconcile", "GetStatus", &[]),
     ("GET", "runners/list", "ListRunners", &[("project_name", "project")]),
     ("GET", "runners/get", "GetRunner", &[("id", "runner"), ("runner_id", "runner")]),
@@ -81,58 +82,65 @@ pub(super) static RPCS: LazyLock<BTreeMap<String, MethodDescriptor>> = LazyLock:
 
 /// The route that a request matched.
 #[derive(Debug)]
-pub(super) struct Found {
+pub(super) struct RouteMatch {
     pub(super) rpc: MethodDescriptor,
     /// Names and values from the path.
-    pub(super) named: Vec<(&'static str, String)>,
-    pub(super) renames: &'static [(&'static str, &'static str)],
+    pub(super) path_values: Vec<(&'static str, String)>,
+    pub(super) aliases: &'static [(&'static str, &'static str)],
 }
 
-/// The name of `{name}`.
+/// Returns `name` if the segment is a placeholder `{name}`.
 pub(super) fn placeholder(segment: &str) -> Option<&str> {
     segment.strip_prefix('{')?.strip_suffix('}')
 }
 
-fn fit(template: &'static str, path: &str) -> Option<Vec<(&'static str, String)>> {
-    let (mut named, mut segments) = (Vec::new(), path.split('/'));
+/// Matches a path against a template, and returns the names and values of the placeholders.
+fn match_template(template: &'static str, path: &str) -> Option<Vec<(&'static str, String)>> {
+    let (mut path_values, mut segments) = (Vec::new(), path.split('/'));
     for wanted in template.split('/') {
         let segment = segments.next().filter(|segment| !segment.is_empty())?;
         match placeholder(wanted) {
-            Some(name) => named.push((name, decoded(segment))),
+            Some(name) => path_values.push((name, decoded(segment))),
             None if wanted == segment => {}
             None => return None,
         }
     }
-    segments.next().is_none().then_some(named)
+    segments.next().is_none().then_some(path_values)
 }
 
-/// Decoded like a query value, except for the two characters that are not special in a path.
+/// Percent-decodes a path segment with the query parser. `+` and `&` are escaped first, since they are special only in a query.
 fn decoded(segment: &str) -> String {
     let pair = format!("={}", segment.replace('+', "%2B").replace('&', "%26"));
     url::form_urlencoded::parse(pair.as_bytes()).map(|(_, value)| value).collect()
 }
 
-pub(super) fn find(method: &Method, path: &str) -> Result<Found, Problem> {
+pub(super) fn find(method: &Method, path: &str) -> Result<RouteMatch, Problem> {
     if let Some(name) = path.strip_prefix("rpc/") {
-        let rpc = RPCS.get(name).ok_or_else(Problem::no_path)?.clone();
-        // Browsers open streams by GET only.
+        let rpc = RPCS.get(name).ok_or_else(Problem::unknown_path)?.clone();
+        // Streaming RPCs also accept GET, since browsers open event streams and WebSockets only with that method.
         return match (method.as_str(), rpc.is_server_streaming()) {
-            ("POST", _) | ("GET", true) => Ok(Found { rpc, named: Vec::new(), renames: &[] }),
-            (_, true) => Err(Problem::other_method("GET, POST".to_owned())),
-            (_, false) => Err(Problem::other_method("POST".to_owned())),
+            ("POST", _) | ("GET", true) => Ok(RouteMatch { rpc, path_values: Vec::new(), aliases: &[] }),
+            (_, true) => Err(Problem::method_not_allowed("GET, POST".to_owned())),
+            (_, false) => Err(Problem::method_not_allowed("POST".to_owned())),
         };
     }
-    let mut others = Vec::new();
-    for (verb, template, rpc, renames) in ROUTES {
-        let (Some(named), Some(rpc)) = (fit(template, path), RPCS.get(*rpc)) else { continue };
+    let mut allowed_methods = Vec::new();
+    for (verb, template, rpc, aliases) in ROUTES {
+        let (Some(path_values), Some(rpc)) = (match_template(template, path), RPCS.get(*rpc)) else {
+            continue;
+        };
         if *verb == method.as_str() {
-            return Ok(Found { rpc: rpc.clone(), named, renames });
+            return Ok(RouteMatch { rpc: rpc.clone(), path_values, aliases });
         }
-        if !others.contains(verb) {
-            others.push(*verb);
+        if !allowed_methods.contains(verb) {
+            allowed_methods.push(*verb);
         }
     }
-    Err(if others.is_empty() { Problem::no_path() } else { Problem::other_method(others.join(", ")) })
+    Err(if allowed_methods.is_empty() {
+        Problem::unknown_path()
+    } else {
+        Problem::method_not_allowed(allowed_methods.join(", "))
+    })
 }
 
 #[cfg(test)]
@@ -142,12 +150,12 @@ mod tests {
 
     #[test]
     fn every_route_names_an_rpc_and_fields_of_its_request() {
-        for (_, template, rpc, renames) in ROUTES {
+        for (_, template, rpc, aliases) in ROUTES {
             let request = RPCS.get(*rpc).unwrap_or_else(|| panic!("there is no {rpc}")).input();
             for name in
-                template.split('/').filter_map(placeholder).chain(renames.iter().map(|(from, _)| *from))
+                template.split('/').filter_map(placeholder).chain(aliases.iter().map(|(from, _)| *from))
             {
-                assert!(fields(&request, renames, name).is_some(), "{template}: {rpc} has no {name}");
+                assert!(fields(&request, aliases, name).is_some(), "{template}: {rpc} has no {name}");
             }
         }
     }
@@ -155,6 +163,6 @@ mod tests {
     #[test]
     fn a_segment_is_decoded_once_and_stays_one_value() {
         let found = find(&Method::GET, "runners/a+b&c=d%2Fe%2541").unwrap();
-        assert_eq!(found.named, [("runner", "a+b&c=d/e%41".to_owned())]);
+        assert_eq!(found.path_values, [("runner", "a+b&c=d/e%41".to_owned())]);
     }
 }

@@ -1,5 +1,8 @@
-//! Streaming calls, as server-sent events or over a WebSocket. Each has a task that ends it when its caller is removed, loses a role or
-//! expires, even if the caller is not reading.
+//! Serves streaming API calls over HTTP, as server-sent events or over a WebSocket. Each stream has a task that ends it when its caller
+//! is removed, loses a role or has an expired token, even if the caller is not reading.
+//!
+//! Server-sent events go only to the client. A client that also needs to send, as to a terminal, opens the stream with `channel=NAME` and
+//! posts its messages to `channels/NAME`.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -22,7 +25,7 @@ use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::access::{Caller, Through};
+use super::access::{AuthMethod, Caller};
 use super::call::{Call, Replies};
 use super::reply::Problem;
 use super::{BODY_BYTES_MAX, Web, json};
@@ -31,23 +34,25 @@ use crate::convert::id;
 use crate::identity::admission::ConnectionPlace;
 use crate::server::tasks::TaskKind;
 
-/// Proxies close connections that are idle for a minute, and the heartbeat shows a client that events are not held back.
+/// The interval of heartbeats. Proxies close connections that are idle for a minute, and a missing heartbeat shows a client that a proxy
+/// buffers the events.
 const HEARTBEAT: Duration = Duration::from_secs(15);
-/// Maximum streams per token or device: some tens of open pages.
+/// The most streams that one API token or browser may have open, which is enough for some tens of tabs.
 const STREAMS_MAX: usize = 128;
-/// Messages of a caller that wait for the host.
-const UP_QUEUE: usize = 8;
+/// The most client messages that are queued for the API call.
+const INPUT_QUEUE: usize = 8;
 /// A WebSocket whose peer has read nothing for this long is closed.
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time for sending the reason why a stream was cut.
-const LAST_WORD: Duration = Duration::from_secs(1);
-/// Clients send only keystrokes. The library's 128 KiB would be most of what an open page costs.
+/// The time allowed for sending the final frame, which says why a stream was closed.
+const FINAL_FRAME_TIMEOUT: Duration = Duration::from_secs(1);
+/// The WebSocket read buffer. Clients send only keystrokes, and the library's default of 128 KiB would be most of the memory that an open
+/// page needs.
 const READ_BUFFER_BYTES: usize = 2048;
 
-const EVENTS: &str = "SubscribeEvents";
+const EVENTS_RPC: &str = "SubscribeEvents";
 
 enum Frame {
-    /// `id`: where a new stream would resume.
+    /// A response. In a stream of cluster events, `id` is the position from which a new stream can resume.
     Message {
         json: String,
         id: Option<EventId>,
@@ -60,8 +65,8 @@ enum Frame {
 }
 
 impl Frame {
-    /// JSON has no line ends, so no text can begin an event of its own.
-    fn event(self) -> String {
+    /// Formats the frame as a server-sent event. The JSON contains no line ends, so its content cannot inject a further event.
+    fn into_sse(self) -> String {
         let line = |id: Option<EventId>| id.map(|id| format!("id: {id}\n")).unwrap_or_default();
         match self {
             Self::Message { json, id } => format!("{}data: {json}\n\n", line(id)),
@@ -71,7 +76,7 @@ impl Frame {
         }
     }
 
-    fn message(self) -> Message {
+    fn into_websocket_message(self) -> Message {
         Message::text(match self {
             Self::Message { json, .. } => format!(r#"{{"message":{json}}}"#),
             Self::Heartbeat { .. } => r#"{"heartbeat":{}}"#.to_owned(),
@@ -81,26 +86,27 @@ impl Frame {
     }
 }
 
-/// Where a caller's further messages go.
+/// The queue for the messages that a client sends during a call, and their protobuf type.
 #[derive(Clone)]
-struct Up {
-    shape: MessageDescriptor,
+struct Input {
+    descriptor: MessageDescriptor,
     sender: mpsc::Sender<Vec<u8>>,
 }
 
 /// The open streams of this node.
 #[derive(Default)]
-pub(super) struct Streams(Mutex<Open>);
+pub(super) struct Streams(Mutex<Registry>);
 
 #[derive(Default)]
-struct Open {
+struct Registry {
     counts: BTreeMap<SpkiHash, usize>,
-    /// The streams that are fed by plain requests. The caller's key is part of the name, so no caller can reach another's stream.
-    channels: BTreeMap<(SpkiHash, String), Up>,
+    /// The streams that receive input through `channels/NAME`. They are stored under the hash of the caller's key, so no caller can write
+    /// to another's stream.
+    channels: BTreeMap<(SpkiHash, String), Input>,
 }
 
 impl Streams {
-    fn open(&self) -> MutexGuard<'_, Open> {
+    fn lock(&self) -> MutexGuard<'_, Registry> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -109,30 +115,32 @@ impl Streams {
         let gone = || {
             Problem::new(Kind::NotFound, "channel_not_found", "this node has no such stream", "open it again")
         };
-        let up = self.open().channels.get(&(caller.peer.spki, name.to_owned())).cloned().ok_or_else(gone)?;
-        let messages =
-            json::parse::<Vec<Value>>(body)?.into_iter().map(|value| json::encode(&up.shape, value, ""));
+        let input =
+            self.lock().channels.get(&(caller.peer.spki, name.to_owned())).cloned().ok_or_else(gone)?;
+        let messages = json::parse::<Vec<Value>>(body)?
+            .into_iter()
+            .map(|value| json::encode(&input.descriptor, value, ""));
         for message in messages.collect::<Result<Vec<_>, _>>()? {
-            up.sender.send(message).await.map_err(|_| gone())?;
+            input.sender.send(message).await.map_err(|_| gone())?;
         }
         Ok(StatusCode::NO_CONTENT.into_response())
     }
 }
 
-/// One open stream; forgotten on drop.
+/// One open stream. Dropping it removes it from [`Streams`].
 struct Stream {
     web: Web,
     caller: Caller,
     rpc: MethodDescriptor,
-    place: ConnectionPlace,
-    /// Kept, since a call ends when its last sender is dropped.
-    _up: Up,
+    registration: ConnectionPlace,
+    /// Keeps the input queue open, since the call ends when the last sender is dropped.
+    _input: Input,
     channel: Option<String>,
 }
 
 impl Drop for Stream {
     fn drop(&mut self) {
-        let (mut open, key) = (self.web.streams.open(), self.caller.peer.spki);
+        let (mut open, key) = (self.web.streams.lock(), self.caller.peer.spki);
         if let Some(count) = open.counts.remove(&key).filter(|count| *count > 1) {
             open.counts.insert(key, count - 1);
         }
@@ -143,31 +151,31 @@ impl Drop for Stream {
 }
 
 impl Stream {
-    fn enter(
+    fn register(
         web: &Web,
         caller: Caller,
         rpc: MethodDescriptor,
-        up: Up,
+        input: Input,
         channel: Option<String>,
     ) -> Result<Self, Problem> {
-        let place = web.enter(&caller)?;
-        let (mut open, key) = (web.streams.open(), caller.peer.spki);
+        let registration = web.register_call(&caller)?;
+        let (mut open, key) = (web.streams.lock(), caller.peer.spki);
         let count = open.counts.get(&key).copied().unwrap_or(0);
-        if count >= STREAMS_MAX && caller.through != Through::Certificate {
+        if count >= STREAMS_MAX && caller.through != AuthMethod::Certificate {
             let message = format!("this token or device has {STREAMS_MAX} open streams at this node");
             return Err(Problem::new(Kind::ResourceExhausted, "too_many", message, "close some"));
         }
         if let Some(name) = &channel {
-            let is_fit =
+            let is_valid =
                 (16..=64).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_alphanumeric());
-            if !is_fit || open.channels.contains_key(&(key, name.clone())) {
+            if !is_valid || open.channels.contains_key(&(key, name.clone())) {
                 let next = "take 16 to 64 random letters and digits, new for each stream";
-                return Err(Problem::bad("channel", "this name of a channel cannot be used", next));
+                return Err(Problem::bad_argument("channel", "this name of a channel cannot be used", next));
             }
-            open.channels.insert((key, name.clone()), up.clone());
+            open.channels.insert((key, name.clone()), input.clone());
         }
         open.counts.insert(key, count + 1);
-        Ok(Self { web: web.clone(), caller, rpc, place, _up: up, channel })
+        Ok(Self { web: web.clone(), caller, rpc, registration, _input: input, channel })
     }
 
     /// Starts the task; returns the frames that it produces.
@@ -178,16 +186,21 @@ impl Stream {
             let why = tokio::select! {
                 biased;
                 () = out.closed() => return,
-                why = self.web.cut_off(&self.caller, &self.place) => why,
+                why = self.web.call_cancelled(&self.caller, &self.registration) => why,
                 () = self.web.api.tasks.token().cancelled() => Problem::interrupted(),
-                () = self.pass_on(replies, from, &out) => return,
+                () = self.forward_replies(replies, from, &out) => return,
             };
-            timeout(LAST_WORD, out.send(Frame::Failure(why))).await.ok();
+            timeout(FINAL_FRAME_TIMEOUT, out.send(Frame::Failure(why))).await.ok();
         });
         frames
     }
 
-    async fn pass_on(&self, mut replies: Replies, mut from: Option<EventId>, out: &mpsc::Sender<Frame>) {
+    async fn forward_replies(
+        &self,
+        mut replies: Replies,
+        mut from: Option<EventId>,
+        out: &mpsc::Sender<Frame>,
+    ) {
         let mut heartbeat = tokio::time::interval_at(tokio::time::Instant::now() + HEARTBEAT, HEARTBEAT);
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut frame = Frame::Heartbeat { id: from.take() };
@@ -199,7 +212,7 @@ impl Stream {
             frame = tokio::select! {
                 _ = heartbeat.tick() => Frame::Heartbeat { id: None },
                 reply = replies.next() => match reply {
-                    Some(reply) => reply.and_then(|reply| self.message(&reply)).unwrap_or_else(|error| Frame::Failure(error.into())),
+                    Some(reply) => reply.and_then(|reply| self.to_frame(&reply)).unwrap_or_else(|error| Frame::Failure(error.into())),
                     None if self.web.api.tasks.token().is_cancelled() => Frame::Failure(Problem::interrupted()),
                     None => Frame::End,
                 },
@@ -207,11 +220,11 @@ impl Stream {
         }
     }
 
-    fn message(&self, reply: &[u8]) -> Result<Frame, ApiError> {
+    fn to_frame(&self, reply: &[u8]) -> Result<Frame, ApiError> {
         let events =
-            (self.rpc.name() == EVENTS).then(|| SubscribeEventsResponse::decode(reply).ok()).flatten();
+            (self.rpc.name() == EVENTS_RPC).then(|| SubscribeEventsResponse::decode(reply).ok()).flatten();
         let id = events.and_then(|events| events.events.last()?.id).map(id::event_id_of);
-        Ok(Frame::Message { json: json::text(self.rpc.output(), reply)?, id })
+        Ok(Frame::Message { json: json::to_text(self.rpc.output(), reply)?, id })
     }
 }
 
@@ -224,13 +237,16 @@ impl Web {
         mut first: Vec<u8>,
     ) -> Result<Response, Problem> {
         let upgrade = WebSocketUpgrade::from_request_parts(&mut parts, &()).await.ok();
-        let from =
-            if rpc.name() == EVENTS && upgrade.is_none() { self.resume(&parts, &mut first)? } else { None };
-        let (sender, more) = mpsc::channel(UP_QUEUE);
-        let up = Up { shape: rpc.input(), sender };
+        let from = if rpc.name() == EVENTS_RPC && upgrade.is_none() {
+            self.resume(&parts, &mut first)?
+        } else {
+            None
+        };
+        let (sender, more) = mpsc::channel(INPUT_QUEUE);
+        let input = Input { descriptor: rpc.input(), sender };
         let channel = super::parameter(&parts, "channel").filter(|_| rpc.is_client_streaming());
         let opening = Call { api: self.api.clone(), peer: caller.peer.clone(), first, more }.start(&rpc);
-        let stream = Stream::enter(self, caller, rpc, up.clone(), channel)?;
+        let stream = Stream::register(self, caller, rpc, input.clone(), channel)?;
         if let Some(upgrade) = upgrade {
             // Browsers do not show why an upgrade was refused, so the call's refusal comes as a frame.
             let frames = stream.start(opening.try_flatten_stream().boxed(), None);
@@ -238,31 +254,31 @@ impl Web {
                 .read_buffer_size(READ_BUFFER_BYTES)
                 .max_message_size(BODY_BYTES_MAX)
                 .max_frame_size(BODY_BYTES_MAX);
-            return Ok(upgrade.on_upgrade(move |socket| converse(socket, frames, up)));
+            return Ok(upgrade.on_upgrade(move |socket| serve_websocket(socket, frames, input)));
         }
         let events = ReceiverStream::new(stream.start(opening.await?, from))
-            .map(|frame| Ok::<_, Infallible>(frame.event()));
-        // The second asks nginx not to hold events back.
+            .map(|frame| Ok::<_, Infallible>(frame.into_sse()));
+        // `x-accel-buffering` tells nginx not to buffer the events.
         let headers = [(header::CONTENT_TYPE.as_str(), "text/event-stream"), ("x-accel-buffering", "no")];
         Ok((headers, Body::from_stream(events)).into_response())
     }
 
-    /// Resumes a subscription after `Last-Event-ID`. A subscription that begins now is told its position, so that it misses nothing if
-    /// it breaks before its first event.
+    /// Sets the start of an event subscription in the encoded request, from `Last-Event-ID` if the client sent it, and returns that
+    /// start. The first heartbeat passes it to the client, so that a client misses nothing if the stream breaks before its first event.
     fn resume(&self, parts: &Parts, encoded: &mut Vec<u8>) -> Result<Option<EventId>, ApiError> {
         let mut request = SubscribeEventsRequest::decode(&encoded[..])
             .map_err(|error| ApiError::Internal(error.to_string()))?;
-        let wrong = |_| {
+        let invalid_id = |_| {
             Rejected::bad_argument(
                 "Last-Event-ID",
                 "this is no event's id",
                 "send the last `id` of the stream",
             )
         };
-        let from = match super::text(parts, "last-event-id") {
+        let from = match super::header_text(parts, "last-event-id") {
             "" if request.follow && request.after.is_none() => self.api.raft.newest_event()?,
             "" => request.after.map(id::event_id_of),
-            last => Some(last.parse().map_err(wrong)?),
+            last => Some(last.parse().map_err(invalid_id)?),
         };
         request.after = from.map(id::event_id);
         *encoded = request.encode_to_vec();
@@ -270,38 +286,39 @@ impl Web {
     }
 }
 
-async fn converse(socket: WebSocket, mut frames: mpsc::Receiver<Frame>, up: Up) {
+/// Forwards frames to a WebSocket and its messages to the call, until either side ends.
+async fn serve_websocket(socket: WebSocket, mut frames: mpsc::Receiver<Frame>, input: Input) {
     let (mut sink, mut source) = socket.split();
-    let down = async {
+    let send_frames = async {
         while let Some(frame) = frames.recv().await {
-            timeout(SEND_TIMEOUT, sink.send(frame.message())).await.ok()?.ok()?;
+            timeout(SEND_TIMEOUT, sink.send(frame.into_websocket_message())).await.ok()?.ok()?;
         }
         None
     };
-    let upwards = async {
+    let receive_messages = async {
         while let Some(Ok(message)) = source.next().await {
             let Message::Text(text) = message else { continue };
-            match json::parse(text.as_bytes()).and_then(|value| json::encode(&up.shape, value, "")) {
+            match json::parse(text.as_bytes()).and_then(|value| json::encode(&input.descriptor, value, "")) {
                 // A call that accepts no more input may still have final replies to send.
-                Ok(encoded) => drop(up.sender.send(encoded).await),
+                Ok(encoded) => drop(input.sender.send(encoded).await),
                 Err(problem) => return Some(problem),
             }
         }
         None
     };
     let refused: Option<Problem> = tokio::select! {
-        ended = down => ended,
-        ended = upwards => ended,
+        ended = send_frames => ended,
+        ended = receive_messages => ended,
     };
     drop(frames);
-    let farewell = async {
+    let close = async {
         if let Some(problem) = refused {
-            sink.send(Frame::Failure(problem).message()).await?;
+            sink.send(Frame::Failure(problem).into_websocket_message()).await?;
         }
         sink.close().await?;
         // Closing with unread data would reset the connection, and lose the last frames.
         while let Some(Ok(_)) = source.next().await {}
         Ok::<_, axum::Error>(())
     };
-    timeout(LAST_WORD, farewell).await.ok();
+    timeout(FINAL_FRAME_TIMEOUT, close).await.ok();
 }

@@ -1,4 +1,5 @@
-//! `GetConversation`.
+//! The `GetConversation` call, which gives the web page a session's messages, a page at a time. They are read from the session's
+//! journals. Each start (epoch) of the session writes one journal, and the conversation is a chain of parts of these journals.
 
 use stratavore_journal::conversation::{self, Records};
 use stratavore_journal::{Point, Record};
@@ -9,29 +10,31 @@ use crate::api::caller::{Authorized, Operate};
 use crate::api::error::ApiError;
 
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
-const ANSWER_BYTES_MAX: usize = 1 << 20;
-/// Bytes counted for each message beside its text, so that many empty ones fill an answer too.
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+/// Counted for each message in addition to its text, so that many empty messages also reach the size limit of a response.
 const MESSAGE_OVERHEAD: usize = 64;
-/// Records that one call reads: most of a journal is the program's own transcript, which is skipped.
+/// The most journal records that one call reads. Most records hold the agent program's raw transcript and are skipped, so the size limit
+/// alone would not bound the work.
 const RECORDS_MAX: usize = 20_000;
 
-/// A reader's position, and the turn that it is in.
+/// A reader's position in the journals, and the number of the conversation's turn at that position.
 #[derive(Debug, Clone, Copy)]
 struct Cursor {
-    place: Point,
+    position: Point,
     turn: u32,
 }
 
 impl Cursor {
     fn parse(text: &str) -> Option<Self> {
         let [epoch, offset, turn] = text.split('.').collect::<Vec<_>>()[..] else { return None };
-        let place = Point { epoch: epoch.parse().ok()?, offset: offset.parse().ok()? };
-        Some(Self { place, turn: turn.parse().ok()? })
+        let position = Point { epoch: epoch.parse().ok()?, offset: offset.parse().ok()? };
+        Some(Self { position, turn: turn.parse().ok()? })
     }
 
-    /// None if the conversation has continued from an earlier position, as after the loss of a host.
+    /// Returns the index of the part that contains the cursor. Returns `None` if the session was resumed from an earlier position, as
+    /// after the loss of a host; the reader must then start again.
     fn part(self, parts: &[Point]) -> Option<usize> {
-        parts.iter().position(|part| part.epoch == self.place.epoch && self.place.offset <= part.offset)
+        parts.iter().position(|part| part.epoch == self.position.epoch && self.position.offset <= part.offset)
     }
 }
 
@@ -49,8 +52,9 @@ impl Api {
         let end = conversation::ends(&self.sessions, id).await?.pop();
         let mut parts = conversation::parts(&self.sessions, id, end).await?;
         let resumed = cursor.and_then(|cursor| Some((cursor.part(&parts)?, cursor)));
-        let (first, mut cursor) = resumed.unwrap_or_else(|| (0, Cursor { place: Point::default(), turn: 1 }));
-        let mut records = Records::of(id, parts.split_off(first)).skipping(cursor.place.offset);
+        let (first, mut cursor) =
+            resumed.unwrap_or_else(|| (0, Cursor { position: Point::default(), turn: 1 }));
+        let mut records = Records::of(id, parts.split_off(first)).skipping(cursor.position.offset);
         let mut response = GetConversationResponse { reset: resumed.is_none(), ..Default::default() };
         let (mut bytes, mut count) = (0, 0);
         while let Some(record) = records.next(&self.sessions).await? {
@@ -64,13 +68,13 @@ impl Api {
                 }
                 _ => {}
             }
-            (cursor.place, count) = (records.place(), count + 1);
-            if bytes >= ANSWER_BYTES_MAX || count == RECORDS_MAX {
+            (cursor.position, count) = (records.place(), count + 1);
+            if bytes >= RESPONSE_BYTES_MAX || count == RECORDS_MAX {
                 response.more = true;
                 break;
             }
         }
-        response.cursor = format!("{}.{}.{}", cursor.place.epoch, cursor.place.offset, cursor.turn);
+        response.cursor = format!("{}.{}.{}", cursor.position.epoch, cursor.position.offset, cursor.turn);
         Ok(response)
     }
 }

@@ -1,4 +1,5 @@
-//! `GetDiff`.
+//! The `GetDiff` call, which shows the web page how a session has changed its files. The node compares two checkpoints, which are stored
+//! snapshots of the session's files in git format. A turn is one message to the coding agent and the work that follows it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,12 +24,14 @@ use crate::convert::id;
 const PATCH_BYTES_MAX: usize = 1 << 20;
 const FILES_MAX: usize = 2000;
 const PATH_BYTES_MAX: usize = 512;
-/// Size limit for both checkpoints with their history. Anything larger is work for a machine that has a clone.
+/// The size limit for both checkpoints with their git history. For a larger session the user must run the diff in a clone of the
+/// repository.
 const PACK_BYTES_MAX: u64 = 512_000_000;
 const HOST_TIMEOUT: Duration = Duration::from_secs(5);
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Where a node compares checkpoints, one pair at a time: git must not take the processor and the disk from raft.
+/// The directory in which a node compares checkpoints. It is locked for one comparison at a time, so that git does not starve Raft of CPU
+/// and disk.
 #[derive(Debug)]
 pub(crate) struct DiffDir(Arc<Mutex<PathBuf>>);
 
@@ -40,21 +43,22 @@ impl DiffDir {
         Self(Arc::new(Mutex::new(dir)))
     }
 
-    async fn take(&self) -> Result<Taken, ApiError> {
-        let taken = tokio::time::timeout(QUEUE_TIMEOUT, Arc::clone(&self.0).lock_owned()).await;
-        taken.map(Taken).map_err(|_| ApiError::Deadline("this node is busy with other diffs".into()))
+    async fn lock(&self) -> Result<DiffDirGuard, ApiError> {
+        let guard = tokio::time::timeout(QUEUE_TIMEOUT, Arc::clone(&self.0).lock_owned()).await;
+        guard.map(DiffDirGuard).map_err(|_| ApiError::Deadline("this node is busy with other diffs".into()))
     }
 }
 
-struct Taken(OwnedMutexGuard<PathBuf>);
+/// Exclusive use of the [`DiffDir`]. Dropping it deletes the directory.
+struct DiffDirGuard(OwnedMutexGuard<PathBuf>);
 
-impl AsRef<Path> for Taken {
+impl AsRef<Path> for DiffDirGuard {
     fn as_ref(&self) -> &Path {
         &self.0
     }
 }
 
-impl Drop for Taken {
+impl Drop for DiffDirGuard {
     fn drop(&mut self) {
         std::fs::remove_dir_all(&*self.0).ok();
     }
@@ -73,11 +77,12 @@ impl Api {
         let session = self.readable_session(&who, request.session).await?;
         let summary = session.summary.clone().unwrap_or_default();
         let mut response = GetDiffResponse::default();
-        // A session that has ended may still have unstored files on its host, until the host reports it as closed.
+        // A session that has ended may still have unstored files on its host, until the host reports it as closed. A "found" session
+        // exists only in the session store, and has no host to ask.
         let may_have_newer_files = session.live || (!summary.closed && session.state != "found");
         if request.fresh && may_have_newer_files && !session.host.is_empty() {
             let stored =
-                tokio::time::timeout(HOST_TIMEOUT, Box::pin(self.store_files(who, &session.id))).await;
+                tokio::time::timeout(HOST_TIMEOUT, Box::pin(self.request_checkpoint(who, &session.id))).await;
             if stored != Ok(true) {
                 response
                     .notes
@@ -105,22 +110,23 @@ impl Api {
         Ok(response)
     }
 
-    /// Whether the session's host has taken a checkpoint.
-    async fn store_files(&self, who: Authorized<Operate>, session: &str) -> bool {
+    /// Asks the session's host to take a checkpoint now. Returns whether that succeeded.
+    async fn request_checkpoint(&self, who: Authorized<Operate>, session: &str) -> bool {
         let purpose = Some(tunnel_open::Purpose::Checkpoint(true));
         let open = tunnel_request::Message::Open(v1::TunnelOpen { session_id: session.into(), purpose });
-        // The end of the requests would tell the host that the caller has gone.
+        // Keep the request stream open, since the host treats its end as a disconnect.
         let requests = stream::iter([v1::TunnelRequest { message: Some(open) }]).chain(stream::pending());
-        let Ok(mut answers) = Box::pin(self.tunnel(who, requests)).await else { return false };
-        while let Some(Ok(answer)) = answers.next().await {
-            if let Some(attach_response::Message::Exit(end)) = answer.message {
+        let Ok(mut responses) = Box::pin(self.tunnel(who, requests)).await else { return false };
+        while let Some(Ok(response)) = responses.next().await {
+            if let Some(attach_response::Message::Exit(end)) = response.message {
                 return is_success(&end);
             }
         }
         false
     }
 
-    /// The checkpoints before and after a turn. For 0, and for the turn that has not ended, the second is the newest.
+    /// Finds the checkpoints before and after a turn. Turn 0 means all turns. For that, and for a turn that has not ended, the second
+    /// checkpoint is the newest one.
     async fn checkpoints(&self, session: &str, turn: u32) -> Result<Option<Comparison>, ApiError> {
         let end = conversation::ends(&self.sessions, session).await?.pop();
         let mut records = Records::until(&self.sessions, session, end).await?;
@@ -146,15 +152,15 @@ impl Api {
         response: &mut GetDiffResponse,
     ) -> Result<(), ApiError> {
         if comparison.bytes() > PACK_BYTES_MAX {
-            let (size, most) = (progress::bytes(comparison.bytes()), progress::bytes(PACK_BYTES_MAX));
+            let (size, limit) = (progress::bytes(comparison.bytes()), progress::bytes(PACK_BYTES_MAX));
             let message =
-                format!("its files and their history take {size}, and a node compares at most {most}");
+                format!("its files and their history take {size}, and a node compares at most {limit}");
             let next =
                 format!("run `stratavore sessions diff {}` in a clone of the repository", session.name);
             return Err(Rejected::new(Code::TooMany, message, next).into());
         }
         let (trees, dir) =
-            (Trees { scope: &session.id, project: &session.project }, self.diff_dir.take().await?);
+            (Trees { scope: &session.id, project: &session.project }, self.diff_dir.lock().await?);
         let difference = Box::pin(comparison.run(&self.sessions, trees, dir, PATCH_BYTES_MAX)).await?;
         response.patch = String::from_utf8_lossy(&difference.patch).into_owned();
         response.truncated = difference.is_truncated;

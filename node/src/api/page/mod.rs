@@ -1,4 +1,5 @@
-//! `PageService`.
+//! `PageService`: the API calls that exist for the web page. They return the overview of all sessions, and one session's conversation,
+//! diff and costs.
 
 mod conversation;
 mod diff;
@@ -22,7 +23,7 @@ pub(crate) use diff::DiffDir;
 pub(crate) use overview::Overview;
 
 impl Api {
-    /// The session that `name` means, if the caller may read it.
+    /// Looks a session up by name or id, and checks that the caller may read it.
     async fn readable_session(&self, who: &Authorized<Operate>, name: String) -> Result<Session, ApiError> {
         let found = Box::pin(self.get_session(who.clone(), GetSessionRequest { session: name })).await?;
         Ok(found.session.unwrap_or_default())
@@ -34,13 +35,14 @@ impl Api {
         request: GetSessionCostsRequest,
     ) -> Result<GetSessionCostsResponse, ApiError> {
         let session = self.readable_session(&who, request.session).await?;
+        // For each model and way of paying: all usage, the part with estimated counts, and the part without a known price.
         let mut sums = BTreeMap::<(String, bool), [Usage; 3]>::new();
         self.raft.read(|state| {
             for reading in spending::meters(state, Some(&session.id)).flat_map(|meter| &meter.readings) {
                 let item = &reading.item;
                 let sum = sums.entry((item.model.clone(), item.subscription)).or_default();
                 let counted = sum.iter_mut().zip([true, item.estimated, item.unpriced]);
-                counted.filter(|(_, counts)| *counts).for_each(|(sum, _)| *sum = sum.plus(reading.usage));
+                counted.filter(|(_, applies)| *applies).for_each(|(sum, _)| *sum = sum.plus(reading.usage));
             }
         });
         let lines = sums.into_iter().map(|((model, subscription), [all, estimated, unpriced])| BillLine {

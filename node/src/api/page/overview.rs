@@ -1,5 +1,6 @@
-//! `GetOverview`. All readers of a node share one table, which is kept only while it is being requested. A reader holds nothing but a
-//! cursor, and each answer is an ordinary response, so no proxy can hold it back.
+//! The `GetOverview` call, with which the web page follows the list of all sessions and runners by long polling. All clients of a node
+//! share one [`Table`], which a background task updates as long as clients keep asking. A client holds only a cursor into that table.
+//! Each reply is an ordinary response and not a stream, so a buffering proxy cannot delay it.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -23,47 +24,50 @@ use crate::convert::id;
 use crate::server::tasks::TaskKind;
 
 const WAIT_MAX: Duration = Duration::from_secs(25);
-/// Between two passes over everything, which find what changes with time alone. An unused table lasts as long.
+/// The time between two passes over all rows. They find changes that no applied batch names, such as a state that expires as the
+/// cluster's time advances. A table that nobody asked for in this time is dropped.
 const PASS_PERIOD: Duration = Duration::from_secs(60);
-/// Rows built under one lock of the state, which delays apply.
+/// The most rows that are built in one read of the state, since a read delays the application of Raft entries.
 const CHUNK: usize = 256;
-/// Pause after a change that did not concern a reader: a busy project must not wake the readers of all others each time.
+/// The pause after a change that the client may not see, so that a busy project does not wake the clients of all other projects each
+/// time.
 const PAUSE: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
-struct Kept {
-    /// Tells this table's cursors from those of other nodes and of earlier tables.
+struct SharedTable {
+    /// Distinguishes this table's cursors from those of other nodes and of earlier tables.
     id: Uuid,
     table: watch::Receiver<Table>,
-    asked_at: Instant,
+    requested_at: Instant,
 }
 
-/// See the module.
+/// The node's shared table, while it is in use.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Overview(Arc<Mutex<Option<Kept>>>);
+pub(crate) struct Overview(Arc<Mutex<Option<SharedTable>>>);
 
 impl Overview {
-    fn join(&self, api: &Api) -> (Uuid, watch::Receiver<Table>) {
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let kept = kept.get_or_insert_with(|| {
+    /// Returns the table and its id, and starts the task that maintains it if none is running.
+    fn subscribe(&self, api: &Api) -> (Uuid, watch::Receiver<Table>) {
+        let mut shared = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let shared = shared.get_or_insert_with(|| {
             let (sender, table) = watch::channel(Table::default());
-            let (stop, work) = (api.tasks.token().clone(), self.clone().keep(api.raft.clone(), sender));
+            let (stop, work) = (api.tasks.token().clone(), self.clone().maintain(api.raft.clone(), sender));
             api.tasks.spawn_infallible(TaskKind::Subscription, async move {
                 stop.run_until_cancelled(work).await;
             });
-            Kept { id: Uuid::new_v4(), table, asked_at: Instant::now() }
+            SharedTable { id: Uuid::new_v4(), table, requested_at: Instant::now() }
         });
-        kept.asked_at = Instant::now();
-        (kept.id, kept.table.clone())
+        shared.requested_at = Instant::now();
+        (shared.id, shared.table.clone())
     }
 
     fn end_if_unused(&self) -> bool {
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        kept.take_if(|kept| kept.asked_at.elapsed() >= PASS_PERIOD).is_some()
+        let mut shared = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        shared.take_if(|shared| shared.requested_at.elapsed() >= PASS_PERIOD).is_some()
     }
 
-    async fn keep(self, raft: Handle, table: watch::Sender<Table>) {
-        // Subscribed before the first pass, so that no change falls between.
+    async fn maintain(self, raft: Handle, table: watch::Sender<Table>) {
+        // Subscribe before the first pass, so that no change is missed.
         let mut changes = raft.changes();
         let mut needs_full_pass = true;
         while !self.end_if_unused() {
@@ -78,11 +82,12 @@ impl Overview {
                 // Rows are computed from the state alone, so they cannot change while nothing is applied.
                 needs_full_pass = true;
                 match received {
-                    Ok(batch) if !batch.jumped => follow(&raft, &table, &batch).await,
+                    Ok(batch) if !batch.jumped => apply_batch(&raft, &table, &batch).await,
                     Err(RecvError::Closed) => return,
                     Ok(_) | Err(RecvError::Lagged(_)) => {
+                        // Batches were missed, or a snapshot replaced the state, so anything may have changed.
                         changes = raft.changes();
-                        table.send_modify(|table| table.mention("all"));
+                        table.send_modify(|table| table.mark_topic_changed("all"));
                         break;
                     }
                 }
@@ -95,7 +100,7 @@ fn all_keys(state: &State) -> Vec<Key> {
     state.runners().map(Key::of).chain(state.sessions().map(|session| Key::Session(session.id))).collect()
 }
 
-async fn follow(raft: &Handle, table: &watch::Sender<Table>, batch: &AppliedBatch) {
+async fn apply_batch(raft: &Handle, table: &watch::Sender<Table>, batch: &AppliedBatch) {
     let mut keys: BTreeSet<Key> = batch.sessions.iter().copied().map(Key::Session).collect();
     if !batch.runners.is_empty() {
         raft.read(|state| {
@@ -106,7 +111,7 @@ async fn follow(raft: &Handle, table: &watch::Sender<Table>, batch: &AppliedBatc
     let topics: BTreeSet<_> =
         batch.events.iter().filter_map(|event| event.kind.as_str().split('.').next()).collect();
     if !topics.is_empty() {
-        table.send_modify(|table| topics.into_iter().for_each(|topic| table.mention(topic)));
+        table.send_modify(|table| topics.into_iter().for_each(|topic| table.mark_topic_changed(topic)));
     }
 }
 
@@ -124,7 +129,7 @@ async fn update(raft: &Handle, table: &watch::Sender<Table>, keys: BTreeSet<Key>
     }
 }
 
-fn position(cursor: &str, prefix: &str) -> Option<Position> {
+fn parse_cursor(cursor: &str, prefix: &str) -> Option<Position> {
     let (rows, removals) = cursor.strip_prefix(prefix)?.split_once('.')?;
     Some(Position { rows: rows.parse().ok()?, removals: removals.parse().ok()? })
 }
@@ -136,19 +141,19 @@ impl Api {
         request: GetOverviewRequest,
     ) -> Result<GetOverviewResponse, ApiError> {
         let stopped = || ApiError::from(ReadError::Unavailable("this node is stopping".into()));
-        let (table_id, mut table) = self.overview.join(self);
+        let (table_id, mut table) = self.overview.subscribe(self);
         table.wait_for(|table| table.is_filled).await.map(drop).map_err(|_| stopped())?;
-        let give_up = Instant::now() + Duration::from_millis(request.wait_ms.into()).min(WAIT_MAX);
+        let deadline = Instant::now() + Duration::from_millis(request.wait_ms.into()).min(WAIT_MAX);
         loop {
-            self.serves()?;
+            self.check_not_quarantined()?;
             let roles = self.raft.read(|state| who.roles(state).clone());
-            // Other roles mean other rows, so a role change invalidates a cursor too.
+            // The roles decide which rows a client sees, so a change of roles must invalidate the cursor too.
             let mut hasher = DefaultHasher::new();
             (table_id, format!("{roles:?}")).hash(&mut hasher);
             let prefix = format!("{:x}.", hasher.finish());
             let (mut response, to) =
-                table.borrow_and_update().since(position(&request.cursor, &prefix), &roles);
-            if response != GetOverviewResponse::default() || Instant::now() >= give_up {
+                table.borrow_and_update().since(parse_cursor(&request.cursor, &prefix), &roles);
+            if response != GetOverviewResponse::default() || Instant::now() >= deadline {
                 let age = self.raft.confirmed().unwrap_or(self.started).elapsed();
                 response.cursor = format!("{prefix}{}.{}", to.rows, to.removals);
                 response.age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
@@ -158,7 +163,7 @@ impl Api {
             sleep(PAUSE).await;
             tokio::select! {
                 changed = table.changed() => changed.map_err(|_| stopped())?,
-                () = sleep_until(give_up) => {}
+                () = sleep_until(deadline) => {}
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Sessions and plain runners as rows of the overview.
+//! Builds the rows of the web page's overview: one for each session, and one for each runner that has no session.
 
 use stratavore_model::{RunnerId, RunnerRecord, RunnerSpec, SessionRecord, State};
 use stratavore_proto::v1::OverviewRow;
@@ -9,7 +9,7 @@ use crate::convert::id;
 
 const TEXT_BYTES_MAX: usize = 200;
 
-/// What a row is of.
+/// Identifies the session or runner that a row shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Key {
     Session(Uuid),
@@ -22,7 +22,7 @@ impl Key {
         runner.spec.session.as_ref().map_or(Self::Runner(runner.id), |session| Self::Session(session.id))
     }
 
-    /// None if it is gone.
+    /// Builds the row, or returns `None` if the session or runner no longer exists.
     pub(super) fn entry(self, state: &State) -> Option<Entry> {
         match self {
             Self::Session(id) => state.session(id).filter(|row| !row.deleted).map(|row| session(row, state)),
@@ -33,6 +33,7 @@ impl Key {
 
 fn session(record: &SessionRecord, state: &State) -> Entry {
     let (owner, summary) = (record.owner(state), &record.summary);
+    // The owner is the session's current runner. Without one, show the host on which the session last ran.
     let host = owner.map_or_else(|| record.joint.map(|joint| joint.host), |owner| owner.host);
     let failure =
         record.runner.and_then(|id| state.runner(id)?.exit.as_ref()).map(|exit| exit.detail.as_str());
@@ -47,8 +48,8 @@ fn session(record: &SessionRecord, state: &State) -> Entry {
         project: record.project.to_string(),
         state: record.shown_state(state).into(),
         host: host.and_then(|id| state.host(id)).map(|host| host.name.to_string()).unwrap_or_default(),
-        title: if summary.title.is_empty() { command.clone() } else { short(&summary.title) },
-        detail: details.into_iter().find(|text| !text.is_empty()).map(short).unwrap_or_default(),
+        title: if summary.title.is_empty() { command.clone() } else { truncate(&summary.title) },
+        detail: details.into_iter().find(|text| !text.is_empty()).map(truncate).unwrap_or_default(),
         created_by: record.created_by.to_string(),
         active_at_unix_ms: id::millis(record.active_at),
         live: owner.is_some(),
@@ -63,11 +64,11 @@ fn session(record: &SessionRecord, state: &State) -> Entry {
 fn runner(record: &RunnerRecord, state: &State) -> Entry {
     let exit = record.exit.as_deref().filter(|_| !record.is_live());
     let detail = match exit {
-        Some(exit) if !exit.detail.is_empty() => short(&exit.detail),
+        Some(exit) if !exit.detail.is_empty() => truncate(&exit.detail),
         Some(exit) if exit.reason == "exited" => {
             format!("exited with code {}", exit.code.unwrap_or_default())
         }
-        _ => short(&record.reason).replace('_', " "),
+        _ => truncate(&record.reason).replace('_', " "),
     };
     let row = OverviewRow {
         id: record.id.to_string(),
@@ -93,9 +94,9 @@ fn runner(record: &RunnerRecord, state: &State) -> Entry {
 }
 
 fn command(spec: &RunnerSpec) -> String {
-    short(&spec.command.iter().take(20).map(|word| short(word)).collect::<Vec<_>>().join(" "))
+    truncate(&spec.command.iter().take(20).map(|word| truncate(word)).collect::<Vec<_>>().join(" "))
 }
 
-fn short(text: &str) -> String {
+fn truncate(text: &str) -> String {
     text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned()
 }

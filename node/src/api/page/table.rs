@@ -1,4 +1,5 @@
-//! The rows of the overview in the order of their last change, so that the updates for any reader are a range.
+//! The table behind the web page's overview of sessions and runners. Each change gets the next revision number, and rows are stored by
+//! the revision of their last change. The updates that a client needs are therefore one range of the table.
 
 use std::collections::BTreeMap;
 
@@ -9,27 +10,30 @@ use stratavore_proto::v1::{GetOverviewResponse, OverviewRow};
 use super::rows::Key;
 
 const PAGE_MAX: usize = 2000;
-/// Removed rows that are remembered. A reader who has missed older ones starts again.
+/// The most removals that are remembered. A client that has missed an older one must load all rows again.
 const REMOVED_MAX: usize = 10_000;
 
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Entry {
     pub(super) project: ProjectName,
     pub(super) row: OverviewRow,
-    /// Set where title and detail come from a conversation, which viewers may not read.
+    /// The title for people with only the viewer role. It is set if the row's title and detail come from a conversation, which they may
+    /// not read.
     pub(super) title_for_viewers: Option<String>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Table {
-    /// Counts changes.
+    /// The number of the latest change.
     revision: u64,
     revisions: BTreeMap<Key, u64>,
     entries: BTreeMap<u64, Entry>,
     removed: BTreeMap<u64, (ProjectName, String)>,
-    /// The newest removal that is forgotten.
+    /// The revision of the newest removal that was dropped from `removed`.
     forgotten: u64,
+    /// The revision of the last event of each topic, such as `host`. A client reloads its views of a topic that has changed.
     topics: BTreeMap<&'static str, u64>,
+    /// Whether all rows have been loaded once.
     pub(super) is_filled: bool,
 }
 
@@ -59,20 +63,21 @@ impl Table {
         }
     }
 
-    pub(super) fn mention(&mut self, topic: &'static str) {
+    pub(super) fn mark_topic_changed(&mut self, topic: &'static str) {
         self.revision += 1;
         self.topics.insert(topic, self.revision);
     }
 
-    /// The updates for a reader at `position`, and the reader's position after them.
+    /// Returns the updates for a client at `position`, and the client's position after them.
     pub(super) fn since(&self, position: Option<Position>, roles: &Roles) -> (GetOverviewResponse, Position) {
         let known =
             position.filter(|it| it.removals >= self.forgotten && it.rows.max(it.removals) <= self.revision);
         let from = known.unwrap_or(Position { rows: 0, removals: self.revision });
         let mut response = GetOverviewResponse { reset: known.is_none(), ..Default::default() };
         let mut to = Position { rows: self.revision, removals: self.revision };
-        let sees = |project: &ProjectName| roles.has(UserRole::Viewer, Some(project));
-        for (revision, entry) in self.entries.range(from.rows + 1..).filter(|(_, entry)| sees(&entry.project))
+        let may_view = |project: &ProjectName| roles.has(UserRole::Viewer, Some(project));
+        for (revision, entry) in
+            self.entries.range(from.rows + 1..).filter(|(_, entry)| may_view(&entry.project))
         {
             if response.rows.len() == PAGE_MAX {
                 (response.more, to.rows) = (true, revision - 1);
@@ -86,7 +91,7 @@ impl Table {
             }
             response.rows.push(row);
         }
-        let removed = self.removed.range(from.removals + 1..).filter(|(_, (project, _))| sees(project));
+        let removed = self.removed.range(from.removals + 1..).filter(|(_, (project, _))| may_view(project));
         response.removed = removed.map(|(_, (_, id))| id.clone()).collect();
         let topics = self.topics.iter().filter(|(_, revision)| **revision > from.removals);
         response.topics = topics.map(|(topic, _)| (*topic).to_owned()).collect();
@@ -94,7 +99,8 @@ impl Table {
     }
 }
 
-/// Rows come in pages; removals and topics always come complete, so a reader may be further ahead with those.
+/// The revisions up to which a client is up to date. Rows are sent in pages, while removals and topics are always sent in full, so
+/// `removals` may be ahead of `rows`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Position {
     pub(super) rows: u64,
@@ -131,7 +137,7 @@ mod tests {
         assert_eq!((first.reset, first.more, first.rows.len()), (true, true, PAGE_MAX));
         table.set(key(0), None);
         table.set(key(1), entry(1, "web"));
-        table.mention("host");
+        table.mark_topic_changed("host");
         let (second, position) = table.since(Some(position), &ADMIN);
         assert_eq!((second.reset, second.more, second.rows.len()), (false, false, 1));
         assert_eq!((second.removed, second.topics), (vec!["0".to_owned()], vec!["host".to_owned()]));
@@ -139,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_missed_forgotten_removals_starts_again() {
+    fn a_reader_that_missed_forgotten_removals_is_reset() {
         let mut table = Table::default();
         (0..=REMOVED_MAX).for_each(|number| table.set(key(number), entry(number, "web")));
         let (_, position) = table.since(None, &ADMIN);
@@ -148,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_viewer_sees_only_their_project_and_nothing_that_was_said() {
+    fn a_viewer_sees_only_their_project_and_no_conversation_text() {
         let mut table = Table::default();
         table.set(key(0), entry(0, "web"));
         table.set(key(1), entry(1, "other"));

@@ -1,4 +1,4 @@
-//! Plain-text e-mail over SMTP.
+//! Sends notifications as plain-text e-mail over SMTP.
 
 use std::net::SocketAddr;
 
@@ -13,10 +13,10 @@ use stratavore_proto::v1::AddChannelRequest;
 use url::Url;
 
 use crate::notify::address;
-use crate::notify::http::{Failed, TIMEOUT};
+use crate::notify::http::{ServiceError, TIMEOUT};
 use crate::notify::message::Message;
 
-/// The query of a URL whose server does not support TLS.
+/// The URL query that turns TLS off, for a server that does not support it.
 const WITHOUT_TLS: &str = "tls=none";
 
 pub(in crate::notify) fn check(url: &Url, request: &AddChannelRequest, from: &str) -> Result<(), Rejected> {
@@ -53,7 +53,7 @@ fn compose(to: &Destination, message: &Message) -> Option<lettre::Message> {
         Priority::High | Priority::Urgent => "high",
     };
     let from: Address = to.from.parse().ok()?;
-    // The link comes before the agent's text, which could pose as one.
+    // The link comes before the text that the coding agent wrote, since that text could contain a fake link.
     let link = message.link.as_ref().map(|link| format!("See the question and answer:\n{link}\n\n"));
     lettre::Message::builder()
         .message_id(Some(format!("<{}@{}>", message.id, from.domain())))
@@ -67,22 +67,22 @@ fn compose(to: &Destination, message: &Message) -> Option<lettre::Message> {
         .ok()
 }
 
-pub(super) async fn send(to: &Destination, message: &Message) -> Result<(), Failed> {
-    let mail = compose(to, message).ok_or_else(|| Failed::new("its addresses cannot be read"))?;
+pub(super) async fn send(to: &Destination, message: &Message) -> Result<(), ServiceError> {
+    let mail = compose(to, message).ok_or_else(|| ServiceError::new("its addresses cannot be read"))?;
     let url = super::url(to)?;
     let host = address::host(&url).map(|host| host.to_string().replace(['[', ']'], "")).unwrap_or_default();
     let port = url.port().unwrap_or_else(|| if url.scheme() == "smtps" { 465 } else { 587 });
     let mut outcome = Ok(());
-    for server in address::resolve(&host, port).await.map_err(Failed::new)? {
+    for server in address::resolve(&host, port).await.map_err(ServiceError::new)? {
         let transport = transport(to, &url, &host, server).map_err(|error| explain(&error))?;
         match tokio::time::timeout(TIMEOUT, transport.send(mail.clone())).await {
             Ok(Ok(_)) => return Ok(()),
-            // The server was reached and has refused, or was refused: a further address must not replace that reason.
-            Ok(Err(error)) if error.status().is_some() || Failed::of_certificate(&error).is_some() => {
+            // An SMTP status or a bad certificate is final. Trying the next address would only hide this reason.
+            Ok(Err(error)) if error.status().is_some() || ServiceError::of_certificate(&error).is_some() => {
                 return Err(explain(&error));
             }
             Ok(Err(error)) => outcome = Err(explain(&error)),
-            Err(_) => outcome = Err(Failed::stalled()),
+            Err(_) => outcome = Err(ServiceError::timed_out()),
         }
     }
     outcome
@@ -115,16 +115,17 @@ fn transport(
     Ok(builder.build())
 }
 
-/// Without the server's own words.
-fn explain(error: &lettre::transport::smtp::Error) -> Failed {
-    if let Some(failed) = Failed::of_certificate(error) {
+/// Describes an error without quoting the server's response, since the user who sees it may have named any server that the node can
+/// reach.
+fn explain(error: &lettre::transport::smtp::Error) -> ServiceError {
+    if let Some(failed) = ServiceError::of_certificate(error) {
         return failed;
     }
-    Failed::new(match error.status().map(u16::from) {
+    ServiceError::new(match error.status().map(u16::from) {
         Some(code @ (530 | 534 | 535)) => format!("the server refuses the login (SMTP {code})"),
         Some(code @ ..500) => format!("the server cannot take mail at the moment (SMTP {code})"),
         Some(code) => format!("the server refuses the message (SMTP {code})"),
-        None if error.is_timeout() => return Failed::stalled(),
+        None if error.is_timeout() => return ServiceError::timed_out(),
         None if error.is_client() => "the server offers no STARTTLS, or no login by password".into(),
         None => {
             "the server cannot be reached, or does not speak SMTP with the TLS that the URL asks for".into()

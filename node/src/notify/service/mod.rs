@@ -1,4 +1,4 @@
-//! How a message is sent to each service.
+//! Sends a notification through the message service of its destination. Each service has a submodule.
 
 pub(super) mod email;
 pub(super) mod ntfy;
@@ -10,12 +10,12 @@ use stratavore_model::channel::{Destination, Service};
 use url::Url;
 
 use super::Notifier;
-use super::http::Failed;
+use super::http::ServiceError;
 use super::message::Message;
 
 impl Notifier {
-    /// One attempt.
-    pub(crate) async fn send(&self, to: &Destination, message: &Message) -> Result<(), Failed> {
+    /// Makes one attempt to send the message, and counts the result in the metrics.
+    pub(crate) async fn send(&self, to: &Destination, message: &Message) -> Result<(), ServiceError> {
         let attempt = async {
             match to.service {
                 Service::Webhook => webhook::send(self.client()?, to, message).await,
@@ -26,12 +26,12 @@ impl Notifier {
             }
         };
         let outcome = Box::pin(attempt).await;
-        self.counters.attempt(to.service, outcome.is_ok());
+        self.counters.count_attempt(to.service, outcome.is_ok());
         outcome
     }
 }
 
-/// Events that one message holds: 30 lines stay within the 4,096 bytes of ntfy and Telegram.
+/// The most events that one message holds. Thirty lines stay within the 4,096 bytes that ntfy and Telegram allow.
 pub(super) const fn joined_max(service: Service) -> usize {
     match service {
         Service::Webhook | Service::Email => 500,
@@ -39,8 +39,10 @@ pub(super) const fn joined_max(service: Service) -> usize {
     }
 }
 
-fn url(to: &Destination) -> Result<Url, Failed> {
-    String::from_utf8_lossy(to.secret_url.reveal()).parse().map_err(|_| Failed::new("its URL cannot be read"))
+fn url(to: &Destination) -> Result<Url, ServiceError> {
+    String::from_utf8_lossy(to.secret_url.reveal())
+        .parse()
+        .map_err(|_| ServiceError::new("its URL cannot be read"))
 }
 
 fn token(to: &Destination) -> &str {

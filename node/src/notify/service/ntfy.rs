@@ -1,4 +1,6 @@
-//! ntfy. A button publishes its ticket to the topic `TOPIC-answers`, to which the leader listens.
+//! Sends notifications to a topic of ntfy, a push notification service, and receives answers from it. Each button carries a ticket, a
+//! signed token that names a question and a choice. Pressing the button publishes the ticket to the reply topic `TOPIC-answers`, to which
+//! the leader subscribes.
 
 use std::time::Duration;
 
@@ -9,25 +11,25 @@ use stratavore_model::Rejected;
 use stratavore_model::channel::{ChannelRecord, Destination};
 use url::Url;
 
-use crate::notify::answer::Pass;
-use crate::notify::http::{self, Failed};
+use crate::notify::answer::VerifiedTicket;
+use crate::notify::http::{self, ServiceError};
 use crate::notify::listen::Listener;
 use crate::notify::message::Message;
 
 const REPLY_SUFFIX: &str = "-answers";
-/// ntfy allows 64 characters.
+/// The longest topic name. ntfy allows 64 characters, and the reply topic must fit too.
 const TOPIC_MAX: usize = 64 - REPLY_SUFFIX.len();
-/// On a server without logins, only the topic's name keeps outsiders from its buttons.
+/// The shortest topic name that counts as secret. On a server without logins, anyone who guesses the name can press the buttons.
 pub(in crate::notify) const SECRET_TOPIC_MIN: usize = 24;
 const ACTIONS_MAX: usize = 3;
 const LINE_BYTES_MAX: usize = 64 * 1024;
-/// Anybody may write to a reply topic, and must not keep the leader busy with it.
+/// The pause after each received line. Anybody may write to a reply topic, and a flood must not keep the leader busy.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// A line of a subscription.
+/// One line of the JSON stream that ntfy sends to a subscriber.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Heard {
+struct StreamLine {
     id: String,
     event: String,
     message: String,
@@ -37,8 +39,8 @@ fn topic(url: &Url) -> &str {
     url.path().rsplit('/').next().unwrap_or_default()
 }
 
-/// `name` in place of the topic.
-fn beside(url: &Url, name: &str) -> Url {
+/// Returns the URL with `name` in place of the topic.
+fn with_topic(url: &Url, name: &str) -> Url {
     let mut other = url.clone();
     other.set_path(&format!("{}{name}", url.path().strip_suffix(topic(url)).unwrap_or("/")));
     other
@@ -75,16 +77,16 @@ fn authorized(request: RequestBuilder, to: &Destination) -> RequestBuilder {
     }
 }
 
-/// As JSON, so that no text has to go into a header.
-async fn publish(client: &Client, to: &Destination, mut body: Value) -> Result<(), Failed> {
+/// Publishes to the destination's topic. The request is JSON, so that no text has to go into an HTTP header.
+async fn publish(client: &Client, to: &Destination, mut body: Value) -> Result<(), ServiceError> {
     let url = super::url(to)?;
     body["topic"] = topic(&url).into();
-    http::send(authorized(client.post(beside(&url, "")), to).json(&body)).await
+    http::send(authorized(client.post(with_topic(&url, "")), to).json(&body)).await
 }
 
-pub(super) async fn send(client: &Client, to: &Destination, message: &Message) -> Result<(), Failed> {
+pub(super) async fn send(client: &Client, to: &Destination, message: &Message) -> Result<(), ServiceError> {
     let url = super::url(to)?;
-    let replies = beside(&url, &format!("{}{REPLY_SUFFIX}", topic(&url)));
+    let replies = with_topic(&url, &format!("{}{REPLY_SUFFIX}", topic(&url)));
     let mut actions: Vec<_> = (message.buttons.iter())
         .map(|button| {
             json!({"action": "http", "label": button.label, "url": replies.as_str(), "body": button.ticket, "clear": true})
@@ -106,43 +108,54 @@ pub(super) async fn send(client: &Client, to: &Destination, message: &Message) -
     publish(client, to, body).await
 }
 
-/// Acts on the reply topic until the connection ends.
-pub(in crate::notify) async fn listen(listener: &Listener, channel: &ChannelRecord) -> Result<(), Failed> {
+/// Subscribes to the channel's reply topic, and handles button presses until the connection ends.
+pub(in crate::notify) async fn listen(
+    listener: &Listener,
+    channel: &ChannelRecord,
+) -> Result<(), ServiceError> {
     let (client, to) = (listener.notifier.client()?, &channel.destination);
     let url = super::url(to)?;
     let since = Some(channel.progress.heard.as_str()).filter(|id| !id.is_empty()).unwrap_or("all");
-    let request =
-        client.get(beside(&url, &format!("{}{REPLY_SUFFIX}/json", topic(&url)))).query(&[("since", since)]);
+    let request = client
+        .get(with_topic(&url, &format!("{}{REPLY_SUFFIX}/json", topic(&url))))
+        .query(&[("since", since)]);
     let mut response = http::call(authorized(request, to)).await?;
-    listener.note(&channel.id, None, "").await;
+    listener.record_status(&channel.id, None, "").await;
     let mut unread = Vec::new();
     while let Some(chunk) = response.chunk().await? {
         unread.extend_from_slice(&chunk);
         while let Some(end) = unread.iter().position(|byte| *byte == b'\n') {
-            let heard: Heard = serde_json::from_slice(&unread[..end]).unwrap_or_default();
+            let line: StreamLine = serde_json::from_slice(&unread[..end]).unwrap_or_default();
             unread.drain(..=end);
-            if heard.event == "message" {
-                act(listener, channel, heard).await?;
+            if line.event == "message" {
+                handle_press(listener, channel, line).await?;
             }
             tokio::time::sleep(PAUSE).await;
         }
         if unread.len() > LINE_BYTES_MAX {
-            return Err(Failed::new("the server does not answer as ntfy does"));
+            return Err(ServiceError::new("the server does not answer as ntfy does"));
         }
     }
     Ok(())
 }
 
-/// What is not signed for this channel gets no reaction at all.
-async fn act(listener: &Listener, channel: &ChannelRecord, heard: Heard) -> Result<(), Failed> {
-    let pass = listener.term.raft.read(|state| Pass::of(state, heard.message.trim()));
-    let Some(pass) = pass.filter(|pass| pass.channel.id == channel.id && pass.is_button()) else {
+/// Handles one message of the reply topic. Anything but a button's ticket of this channel is ignored without a reply.
+async fn handle_press(
+    listener: &Listener,
+    channel: &ChannelRecord,
+    line: StreamLine,
+) -> Result<(), ServiceError> {
+    let verified = listener.term.raft.read(|state| VerifiedTicket::verify(state, line.message.trim()));
+    let Some(verified) =
+        verified.filter(|verified| verified.channel.id == channel.id && verified.is_button())
+    else {
         return Ok(());
     };
-    let outcome = pass.press(&listener.notifier, &listener.term.raft, &heard.id).await?;
-    // The app only shows that the press has reached ntfy. A refusal has to be seen, a success need not ring.
+    let outcome = verified.press(&listener.notifier, &listener.term.raft, &line.id).await?;
+    // The app shows only that the press has reached ntfy, so publish the outcome. A refusal has a priority that alerts the person; a
+    // success is silent.
     let body = json!({"message": outcome.to_string(), "priority": if outcome.is_answered() { 1 } else { 3 }});
     publish(listener.notifier.client()?, &channel.destination, body).await.ok();
-    listener.note(&channel.id, Some(heard.id), "").await;
+    listener.record_status(&channel.id, Some(line.id), "").await;
     Ok(())
 }

@@ -1,25 +1,26 @@
-//! Slack's incoming webhooks. Untrusted text goes into `plain_text` blocks, which support neither markup nor mentions.
+//! Sends notifications to an incoming webhook of Slack. Untrusted text goes into `plain_text` blocks, which support neither markup nor
+//! mentions.
 
 use reqwest::Client;
 use serde_json::{Value, json};
 use stratavore_model::channel::Destination;
 
-use crate::notify::http::{self, Failed};
+use crate::notify::http::{self, ServiceError};
 use crate::notify::message::Message;
-use crate::notify::text::without_tags;
+use crate::notify::text::escape_tags;
 
-/// A section holds 3,000 characters.
+/// Slack allows 3,000 characters in a section block.
 const SECTION_BYTES: usize = 2900;
 
 fn plain(escaped: &str) -> Value {
     json!({"type": "plain_text", "text": escaped, "emoji": false})
 }
 
-/// Escaped, in pieces that fit a section.
+/// Escapes the text, and splits it into pieces that each fit a section block.
 fn sections(text: &str) -> Vec<String> {
     let mut sections: Vec<String> = Vec::new();
     for character in text.chars() {
-        let escaped = without_tags(character.encode_utf8(&mut [0; 4]));
+        let escaped = escape_tags(character.encode_utf8(&mut [0; 4]));
         match sections.last_mut() {
             Some(last) if last.len() < SECTION_BYTES => last.push_str(&escaped),
             _ => sections.push(escaped),
@@ -28,15 +29,15 @@ fn sections(text: &str) -> Vec<String> {
     sections
 }
 
-pub(super) async fn send(client: &Client, to: &Destination, message: &Message) -> Result<(), Failed> {
-    let title = without_tags(&message.title);
+pub(super) async fn send(client: &Client, to: &Destination, message: &Message) -> Result<(), ServiceError> {
+    let title = escape_tags(&message.title);
     let texts = std::iter::once(title.clone()).chain(sections(&message.body));
     let mut blocks: Vec<_> = texts.map(|text| json!({"type": "section", "text": plain(&text)})).collect();
     blocks.extend(message.link.iter().map(|link| {
-        let text = format!("<{}|See the question and answer>", without_tags(link));
+        let text = format!("<{}|See the question and answer>", escape_tags(link));
         json!({"type": "section", "text": {"type": "mrkdwn", "text": text, "verbatim": true}})
     }));
-    blocks.push(json!({"type": "context", "elements": [plain(&without_tags(&message.footer()))]}));
+    blocks.push(json!({"type": "context", "elements": [plain(&escape_tags(&message.footer()))]}));
     let body = json!({"text": title, "mrkdwn": false, "blocks": blocks, "unfurl_links": false, "unfurl_media": false});
     http::send(client.post(super::url(to)?).json(&body)).await
 }

@@ -1,5 +1,6 @@
-//! Telegram's Bot API. Styles are given as entities beside the text, so there is no markup to escape. Answers are fetched by
-//! `getUpdates`, which needs no inbound connection to the farm.
+//! Sends notifications through Telegram's Bot API, and receives answers from it. Text styles are sent as a list of `entities` beside the
+//! text, so there is no markup to escape. Each button carries a ticket, a signed token that names a question and a choice. The leader
+//! fetches presses and replies with `getUpdates`, so the cluster need not be reachable from outside.
 
 use std::time::Duration;
 
@@ -8,8 +9,8 @@ use serde_json::{Value, json};
 use stratavore_model::Rejected;
 use stratavore_model::channel::{ChannelRecord, Destination, Priority};
 
-use crate::notify::answer::Pass;
-use crate::notify::http::{self, Failed};
+use crate::notify::answer::VerifiedTicket;
+use crate::notify::http::{self, ServiceError};
 use crate::notify::listen::Listener;
 use crate::notify::message::Message;
 use crate::notify::text;
@@ -18,9 +19,9 @@ pub(in crate::notify) const API: &str = "https://api.telegram.org";
 const POLL_SECONDS: u32 = 50;
 const UPDATES_MAX: usize = 10;
 const UPDATES_BYTES_MAX: usize = 2 << 20;
-/// A server that answers each poll immediately must not keep the leader busy.
+/// The pause between two polls, so that a server that replies immediately does not keep the leader busy.
 const PAUSE: Duration = Duration::from_millis(200);
-/// Size limit for the note that follows a press.
+/// The size limit of the pop-up text that Telegram shows after a button press.
 const NOTE_BYTES_MAX: usize = 200;
 
 pub(in crate::notify) fn check(token: &str, chat: &str) -> Result<(), Rejected> {
@@ -36,26 +37,32 @@ pub(in crate::notify) fn check(token: &str, chat: &str) -> Result<(), Rejected> 
     })
 }
 
-fn request(client: &Client, to: &Destination, method: &str, body: &Value) -> Result<RequestBuilder, Failed> {
+fn request(
+    client: &Client,
+    to: &Destination,
+    method: &str,
+    body: &Value,
+) -> Result<RequestBuilder, ServiceError> {
     let mut url = super::url(to)?;
     url.set_path(&format!("{}/bot{}/{method}", url.path().trim_end_matches('/'), super::token(to)));
     Ok(client.post(url).json(body))
 }
 
-pub(super) async fn send(client: &Client, to: &Destination, message: &Message) -> Result<(), Failed> {
-    let units = |text: &str| text.encode_utf16().count();
-    let mut entities = vec![json!({"type": "bold", "offset": 0, "length": units(&message.title)})];
+pub(super) async fn send(client: &Client, to: &Destination, message: &Message) -> Result<(), ServiceError> {
+    let utf16_len = |text: &str| text.encode_utf16().count();
+    let mut entities = vec![json!({"type": "bold", "offset": 0, "length": utf16_len(&message.title)})];
     if !message.body.is_empty() {
         // In a code block Telegram makes no links of addresses, /commands and @names.
         entities.push(
-            json!({"type": "pre", "offset": units(&message.title) + 1, "length": units(&message.body)}),
+            json!({"type": "pre", "offset": utf16_len(&message.title) + 1, "length": utf16_len(&message.body)}),
         );
     }
     let mut text = format!("{}\n{}", message.title, message.text());
     if message.takes_reply {
         text.push_str("\nReply to this message to answer in words.");
     }
-    // Telegram refuses the whole message for a button whose URL it does not like, such as one in a private network.
+    // The link is text and not a button, since Telegram refuses the whole message if a button's URL is, for example, in a private
+    // network.
     text.extend(message.link.iter().map(|link| format!("\n{link}")));
     let buttons =
         message.buttons.iter().map(|button| json!([{"text": button.label, "callback_data": button.ticket}]));
@@ -70,8 +77,12 @@ pub(super) async fn send(client: &Client, to: &Destination, message: &Message) -
     http::send(request(client, to, "sendMessage", &body)?).await
 }
 
-/// Acts on the updates of one bot, which several channels may share, until something fails.
-pub(in crate::notify) async fn listen(listener: &Listener, channels: &[ChannelRecord]) -> Result<(), Failed> {
+/// Polls one bot and handles its button presses and replies, until a call fails. `channels` are the notification channels that use this
+/// bot.
+pub(in crate::notify) async fn listen(
+    listener: &Listener,
+    channels: &[ChannelRecord],
+) -> Result<(), ServiceError> {
     let Some(first) = channels.first() else { return Ok(()) };
     let bot = Bot { listener, client: listener.notifier.client()?, api: &first.destination, channels };
     // Telegram keeps an update until a later offset is asked for, so a new leader gets what the old one had not finished.
@@ -82,14 +93,14 @@ pub(in crate::notify) async fn listen(listener: &Listener, channels: &[ChannelRe
         let updates = bot.poll(offset, timeout).await?;
         if timeout == 0 {
             for channel in channels {
-                listener.note(&channel.id, None, "").await;
+                listener.record_status(&channel.id, None, "").await;
             }
         }
         timeout = POLL_SECONDS;
         for update in updates.iter().take(UPDATES_MAX) {
             let id = update["update_id"].as_i64().unwrap_or_default();
-            bot.pressed(&update["callback_query"], id).await?;
-            bot.replied(&update["message"], id).await?;
+            bot.handle_press(&update["callback_query"], id).await?;
+            bot.handle_reply(&update["message"], id).await?;
             offset = id.saturating_add(1);
         }
         tokio::time::sleep(PAUSE).await;
@@ -104,7 +115,7 @@ struct Bot<'a> {
 }
 
 impl Bot<'_> {
-    async fn poll(&self, offset: i64, timeout: u32) -> Result<Vec<Value>, Failed> {
+    async fn poll(&self, offset: i64, timeout: u32) -> Result<Vec<Value>, ServiceError> {
         let kinds = ["message", "callback_query"];
         let body =
             json!({"offset": offset, "timeout": timeout, "limit": UPDATES_MAX, "allowed_updates": kinds});
@@ -117,12 +128,12 @@ impl Bot<'_> {
             .map(|mut answer| answer.get_mut("result").map(Value::take))
         {
             Ok(Some(Value::Array(updates))) => Ok(updates),
-            _ => Err(Failed::new("the server does not answer as Telegram does")),
+            _ => Err(ServiceError::new("the server does not answer as Telegram does")),
         }
     }
 
-    /// A courtesy: the answer counts whether or not this arrives.
-    async fn tell(&self, method: &str, body: Value) {
+    /// Calls a method and ignores a failure. These calls only give feedback; the answer counts without them.
+    async fn call_best_effort(&self, method: &str, body: Value) {
         if let Ok(request) = request(self.client, self.api, method, &body) {
             http::send(request).await.ok();
         }
@@ -135,68 +146,74 @@ impl Bot<'_> {
             .filter(move |channel| chat.is_some() && channel.destination.to.parse().ok() == chat)
     }
 
-    /// A button counts only in the chat of its own channel, wherever its message is forwarded to.
-    fn pass(&self, ticket: &Value, message: &Value) -> Option<Pass> {
-        let pass = self.listener.term.raft.read(|state| Pass::of(state, ticket.as_str()?))?;
-        let is_own = self.channels_in(message).any(|channel| channel.id == pass.channel.id);
-        (is_own && pass.is_button()).then_some(pass)
+    /// Verifies the ticket of a button. It is valid only in the chat of its own channel, and not in a chat to which the message was
+    /// forwarded.
+    fn verify_button(&self, ticket: &Value, message: &Value) -> Option<VerifiedTicket> {
+        let verified =
+            self.listener.term.raft.read(|state| VerifiedTicket::verify(state, ticket.as_str()?))?;
+        let is_own = self.channels_in(message).any(|channel| channel.id == verified.channel.id);
+        (is_own && verified.is_button()).then_some(verified)
     }
 
-    async fn pressed(&self, press: &Value, update: i64) -> Result<(), Failed> {
+    async fn handle_press(&self, press: &Value, update: i64) -> Result<(), ServiceError> {
         let message = &press["message"];
         if self.channels_in(message).next().is_none() {
             return Ok(());
         }
         let Listener { notifier, term } = self.listener;
-        let (said, answered) = match self.pass(&press["data"], message) {
-            Some(pass) => {
-                let outcome = pass.press(notifier, &term.raft, &update.to_string()).await?;
+        let (feedback, answered) = match self.verify_button(&press["data"], message) {
+            Some(verified) => {
+                let outcome = verified.press(notifier, &term.raft, &update.to_string()).await?;
                 (outcome.to_string(), outcome.is_answered())
             }
             None => ("Not answered: this button is not valid.".to_owned(), false),
         };
-        let note = text::cut(&said, NOTE_BYTES_MAX);
+        let note = text::cut(&feedback, NOTE_BYTES_MAX);
         let body = json!({"callback_query_id": press["id"], "text": note, "show_alert": !answered});
-        self.tell("answerCallbackQuery", body).await;
+        self.call_best_effort("answerCallbackQuery", body).await;
         if answered {
-            self.take_buttons(message).await;
+            self.remove_buttons(message).await;
         }
         Ok(())
     }
 
-    /// The buttons of the message that is replied to say which question is meant.
-    async fn replied(&self, message: &Value, update: i64) -> Result<(), Failed> {
-        let Some(words) = message["text"].as_str().filter(|_| self.channels_in(message).next().is_some())
+    /// Handles a text message as a free-text answer. It must be a reply to a notification, whose first button identifies the question.
+    async fn handle_reply(&self, message: &Value, update: i64) -> Result<(), ServiceError> {
+        let Some(free_text) = message["text"].as_str().filter(|_| self.channels_in(message).next().is_some())
         else {
             return Ok(());
         };
         let Listener { notifier, term } = self.listener;
-        let asked = &message["reply_to_message"];
-        let said = match self.pass(&asked["reply_markup"]["inline_keyboard"][0][0]["callback_data"], message)
+        let original = &message["reply_to_message"];
+        let feedback = match self
+            .verify_button(&original["reply_markup"]["inline_keyboard"][0][0]["callback_data"], message)
         {
-            Some(pass) => {
-                let outcome = pass.answer(notifier, &term.raft, &update.to_string(), ("", words)).await?;
+            Some(verified) => {
+                let outcome =
+                    verified.answer(notifier, &term.raft, &update.to_string(), ("", free_text)).await?;
                 if outcome.is_answered() {
-                    self.take_buttons(asked).await;
+                    self.remove_buttons(original).await;
                 }
                 outcome.to_string()
             }
-            // What the members of a group say to each other is not for us.
-            None if message["chat"]["type"] != "private" && asked["from"]["is_bot"] != true => return Ok(()),
+            // Ignore messages that the members of a group write to each other.
+            None if message["chat"]["type"] != "private" && original["from"]["is_bot"] != true => {
+                return Ok(());
+            }
             None => "Not answered: to answer in words, reply to the message of an open question.".to_owned(),
         };
         let body = json!({
             "chat_id": message["chat"]["id"],
-            "text": said,
-            "entities": [{"type": "pre", "offset": 0, "length": said.encode_utf16().count()}],
+            "text": feedback,
+            "entities": [{"type": "pre", "offset": 0, "length": feedback.encode_utf16().count()}],
             "reply_parameters": {"message_id": message["message_id"], "allow_sending_without_reply": true},
         });
-        self.tell("sendMessage", body).await;
+        self.call_best_effort("sendMessage", body).await;
         Ok(())
     }
 
-    async fn take_buttons(&self, message: &Value) {
+    async fn remove_buttons(&self, message: &Value) {
         let body = json!({"chat_id": message["chat"]["id"], "message_id": message["message_id"]});
-        self.tell("editMessageReplyMarkup", body).await;
+        self.call_best_effort("editMessageReplyMarkup", body).await;
     }
 }

@@ -1,4 +1,4 @@
-//! JSON to any URL, signed by the convention of Standard Webhooks.
+//! Sends notifications as JSON to any URL, signed as the Standard Webhooks specification describes.
 
 use data_encoding::BASE64;
 use hmac::Mac;
@@ -9,7 +9,7 @@ use stratavore_model::Rejected;
 use stratavore_model::channel::Destination;
 
 use crate::convert::id;
-use crate::notify::http::{self, Failed};
+use crate::notify::http::{self, ServiceError};
 use crate::notify::message::{Message, timestamp};
 use crate::notify::ticket::mac;
 
@@ -29,7 +29,7 @@ fn signature(secret: &str, id: &str, seconds: u64, body: &str) -> Option<String>
     Some(format!("v1,{}", BASE64.encode(&signed.finalize().into_bytes())))
 }
 
-pub(super) async fn send(client: &Client, to: &Destination, message: &Message) -> Result<(), Failed> {
+pub(super) async fn send(client: &Client, to: &Destination, message: &Message) -> Result<(), ServiceError> {
     let data = json!({
         "id": message.id,
         "priority": message.priority.as_str(),
@@ -38,10 +38,10 @@ pub(super) async fn send(client: &Client, to: &Destination, message: &Message) -
         "events": message.events,
     });
     let body = json!({"type": message.kind, "timestamp": timestamp(message.at), "data": data}).to_string();
-    // The time of this attempt: receivers refuse old signatures.
+    // Sign with the time of this attempt and not that of the event, since receivers refuse old signatures.
     let seconds = id::now().0 / 1000;
     let signature = signature(super::token(to), &message.id, seconds, &body)
-        .ok_or_else(|| Failed::new("its signing secret cannot be read"))?;
+        .ok_or_else(|| ServiceError::new("its signing secret cannot be read"))?;
     let request = client
         .post(super::url(to)?)
         .header(CONTENT_TYPE, "application/json")

@@ -1,4 +1,5 @@
-//! What an event means to people, and whom it concerns. Pure.
+//! Classifies events for notifications, and selects those that a channel should report. A channel is one person's destination for
+//! notifications, with preferences that name event types or the groups in [`Group`]. Nothing here does I/O.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -10,12 +11,12 @@ use stratavore_model::{
     Actor, EventKind, Millis, ProjectName, RecordedEvent, RunnerId, RunnerState, State, session,
 };
 
-use super::outbox::Waiting;
+use super::outbox::QueuedEvent;
 use crate::history::pattern;
 
-/// A host reports apart from each other, and within this time, that a session waits and what it asks, or that it has
-/// failed and that its runner has ended.
-const REPORTS_APART_MS: u64 = 3000;
+/// A host sends some related facts in separate reports that arrive within this time: that a session waits and what it asks, or that a
+/// session has failed and that its runner has ended.
+const REPORT_DELAY_MS: u64 = 3000;
 
 /// The event groups that people are notified of by default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,7 +44,8 @@ impl Group {
     }
 }
 
-/// How a command has failed on its own, which the cluster records as a plain `runner.stopped`.
+/// Describes the failure if the event is a `runner.stopped` whose command ended by a signal, ran out of memory, or exited with a code
+/// other than 0.
 pub(super) fn failure(state: &State, event: &RecordedEvent) -> Option<String> {
     match event.reason.as_str() {
         _ if event.kind != EventKind::RunnerStopped => None,
@@ -60,8 +62,8 @@ pub(super) fn failure(state: &State, event: &RecordedEvent) -> Option<String> {
     }
 }
 
-/// The event kind that best describes to people what has happened.
-pub(super) fn meaning(state: &State, event: &RecordedEvent) -> EventKind {
+/// Returns the event's kind, except that a `runner.stopped` with a [`failure`] counts as `runner.failed`.
+pub(super) fn effective_kind(state: &State, event: &RecordedEvent) -> EventKind {
     failure(state, event).map_or(event.kind, |_| EventKind::RunnerFailed)
 }
 
@@ -91,25 +93,32 @@ pub(super) fn question_id(event: &RecordedEvent) -> Option<&str> {
     event.reason.split(' ').next().filter(|_| event.kind == EventKind::QuestionOpened)
 }
 
-/// An event with what the state says about it.
+/// An event with the facts from the state that decide which channels report it.
 #[derive(Debug)]
-pub(super) struct Happening {
+pub(super) struct ClassifiedEvent {
     pub(super) event: RecordedEvent,
     group: Option<Group>,
     priority: Priority,
     started_by: Option<Actor>,
 }
 
-/// The leading events that can be evaluated now. With `is_full` more follow, and the last is left for the next call.
-pub(super) fn judge(state: &State, events: Vec<RecordedEvent>, is_full: bool, now: Millis) -> Vec<Happening> {
-    // After a long outage the row of a runner may be gone, while its session remembers it.
+/// Classifies a page of events. The result may cover only the start of the page, and the caller reads the rest again later: it stops at a
+/// recent event whose related report may still arrive, and before the last event if the page `is_full`, since an event's group can depend
+/// on the next event.
+pub(super) fn classify_page(
+    state: &State,
+    events: Vec<RecordedEvent>,
+    is_full: bool,
+    now: Millis,
+) -> Vec<ClassifiedEvent> {
+    // After a long outage the runner may have been dropped from the state, while its session still names it.
     let sessions = OnceCell::new();
     let by_session = |runner: RunnerId| {
         let index =
             || -> BTreeMap<_, _> { state.sessions().filter_map(|row| Some((row.runner?, row))).collect() };
         sessions.get_or_init(index).get(&runner).map(|row| (row.created_by.clone(), true))
     };
-    let (mut events, mut judged) = (events.into_iter().peekable(), Vec::new());
+    let (mut events, mut classified) = (events.into_iter().peekable(), Vec::new());
     while let Some(event) = events.next() {
         let next = events.peek();
         if is_full && next.is_none() {
@@ -121,62 +130,67 @@ pub(super) fn judge(state: &State, events: Vec<RecordedEvent>, is_full: bool, no
         });
         let group =
             origin.as_ref().filter(|(_, is_session)| *is_session).and_then(|_| group(state, &event, next));
-        let is_recent = (event.at..event.at.plus(REPORTS_APART_MS)).contains(&now);
+        let is_recent = (event.at..event.at.plus(REPORT_DELAY_MS)).contains(&now);
         if matches!(event.kind, EventKind::SessionWaited | EventKind::SessionFailed)
             && group.is_some()
             && is_recent
         {
             break;
         }
-        let priority = priority(meaning(state, &event));
-        judged.push(Happening { event, group, priority, started_by: origin.map(|(person, _)| person) });
+        let priority = priority(effective_kind(state, &event));
+        classified.push(ClassifiedEvent {
+            event,
+            group,
+            priority,
+            started_by: origin.map(|(person, _)| person),
+        });
     }
-    judged
+    classified
 }
 
 fn group(state: &State, event: &RecordedEvent, next: Option<&RecordedEvent>) -> Option<Group> {
-    match meaning(state, event) {
+    match effective_kind(state, event) {
         EventKind::QuestionOpened => {
             let answer = question_id(event).and_then(|id| state.question(id)?.answer.as_ref());
             (!answer.is_some_and(|answer| answer.through.starts_with(POLICY))).then_some(Group::Questions)
         }
         EventKind::SessionWaited => waits_without_question(state, event).then_some(Group::Questions),
         EventKind::RunnerStopped => {
-            let goes_on = |next: &RecordedEvent| {
+            let is_restart = |next: &RecordedEvent| {
                 (next.kind, next.runner, next.id.index)
                     == (EventKind::RunnerRestarted, event.runner, event.id.index)
             };
-            (!next.is_some_and(goes_on)).then_some(Group::Ends)
+            (!next.is_some_and(is_restart)).then_some(Group::Ends)
         }
-        EventKind::SessionFailed if is_told_by_its_end(state, event) => None,
+        EventKind::SessionFailed if is_reported_by_runner_end(state, event) => None,
         EventKind::RunnerFailed | EventKind::RunnerLost | EventKind::SessionFailed => Some(Group::Failures),
         EventKind::RunnerRestarted => Some(Group::Moves),
         _ => None,
     }
 }
 
-/// A session whose command has ended with an error fails too, and one message is enough.
-fn is_told_by_its_end(state: &State, event: &RecordedEvent) -> bool {
+/// Whether the end of the session's runner is reported as a failure anyway. The session's own failure then needs no second message.
+fn is_reported_by_runner_end(state: &State, event: &RecordedEvent) -> bool {
     event.runner.and_then(|id| state.runner(id)).is_some_and(|runner| {
         let has_failed = runner.state == RunnerState::Failed
             || (runner.reason == "exited"
                 && runner.exit.as_ref().is_some_and(|exit| exit.code.is_some_and(|code| code != 0)));
-        has_failed && runner.ended_at.is_some_and(|ended| ended <= event.at.plus(REPORTS_APART_MS))
+        has_failed && runner.ended_at.is_some_and(|ended| ended <= event.at.plus(REPORT_DELAY_MS))
     })
 }
 
-/// A dialog that only the session's terminal has, such as that of a login.
+/// Whether the session waits at a dialog that is not in the inbox and shows only in its terminal, such as a login prompt.
 fn waits_without_question(state: &State, event: &RecordedEvent) -> bool {
     let Some(runner) = event.runner.and_then(|id| state.runner(id)) else { return false };
     let explains = |question: &QuestionRecord| {
         question.runner == runner.id
-            && question.closed.as_ref().is_none_or(|closed| closed.at.plus(REPORTS_APART_MS) >= event.at)
+            && question.closed.as_ref().is_none_or(|closed| closed.at.plus(REPORT_DELAY_MS) >= event.at)
     };
     session::of_runner(state, runner).is_some_and(|row| row.shown_state(state) == "waiting")
         && !state.questions().any(explains)
 }
 
-/// A channel's owner, as recorded in the state at one moment.
+/// A channel's owner, with their roles at the time of reading the state.
 #[derive(Debug)]
 pub(super) struct Person {
     pub(super) actor: Actor,
@@ -190,49 +204,61 @@ impl Person {
         Self { actor: Actor::User(channel.owner.clone()), roles }
     }
 
-    pub(super) fn sees(&self, project: Option<&ProjectName>) -> bool {
+    pub(super) fn may_view(&self, project: Option<&ProjectName>) -> bool {
         self.roles.has(UserRole::Viewer, project)
     }
 
     /// Only developers may read a session's content, and answer it.
-    pub(super) fn develops(&self, project: Option<&ProjectName>) -> bool {
+    pub(super) fn is_developer(&self, project: Option<&ProjectName>) -> bool {
         self.roles.has(UserRole::Developer, project)
     }
 
-    fn follows(&self, wants: &Preferences, project: Option<&ProjectName>) -> bool {
-        self.sees(project)
-            && (wants.projects.is_empty() || project.is_none_or(|name| wants.projects.contains(name)))
+    fn reports_project(&self, preferences: &Preferences, project: Option<&ProjectName>) -> bool {
+        self.may_view(project)
+            && (preferences.projects.is_empty()
+                || project.is_none_or(|name| preferences.projects.contains(name)))
     }
 
-    /// Whether the channel notifies about this question.
-    pub(super) fn is_asked(&self, wants: &Preferences, project: &ProjectName, started_by: &Actor) -> bool {
-        (wants.everybody || *started_by == self.actor) && self.follows(wants, Some(project))
+    /// Whether a channel with these preferences reports a question from a session that `started_by` launched in `project`.
+    pub(super) fn reports_question(
+        &self,
+        preferences: &Preferences,
+        project: &ProjectName,
+        started_by: &Actor,
+    ) -> bool {
+        (preferences.everybody || *started_by == self.actor)
+            && self.reports_project(preferences, Some(project))
     }
 
-    /// The happenings that the channel has to be notified of.
-    pub(super) fn select(&self, wants: &Preferences, happenings: &[Happening]) -> Vec<Waiting> {
-        let patterns: Vec<_> = wants.events.iter().filter(|word| !Group::is_name(word)).cloned().collect();
-        let is_wanted = |Happening { event, group, priority, started_by }: &&Happening| {
+    /// Selects the events that a channel with these preferences reports.
+    pub(super) fn select(
+        &self,
+        preferences: &Preferences,
+        classified: &[ClassifiedEvent],
+    ) -> Vec<QueuedEvent> {
+        let patterns: Vec<_> =
+            preferences.events.iter().filter(|word| !Group::is_name(word)).cloned().collect();
+        let is_wanted = |ClassifiedEvent { event, group, priority, started_by }: &&ClassifiedEvent| {
             let is_own =
-                wants.everybody || event.runner.is_none() || started_by.as_ref() == Some(&self.actor);
+                preferences.everybody || event.runner.is_none() || started_by.as_ref() == Some(&self.actor);
             is_own
-                && (group.is_some_and(|group| wants.events.iter().any(|word| word == group.name()))
+                && (group.is_some_and(|group| preferences.events.iter().any(|word| word == group.name()))
                     || (!patterns.is_empty() && pattern::fits(event, &patterns)))
-                && *priority >= wants.min_priority
-                && self.follows(wants, event.project.as_ref())
+                && *priority >= preferences.min_priority
+                && self.reports_project(preferences, event.project.as_ref())
         };
-        let waiting = |Happening { event, priority, .. }: &Happening| Waiting {
+        let waiting = |ClassifiedEvent { event, priority, .. }: &ClassifiedEvent| QueuedEvent {
             event: event.id,
             priority: *priority,
             question: question_id(event).map(str::to_owned),
         };
-        happenings.iter().filter(is_wanted).map(waiting).collect()
+        classified.iter().filter(is_wanted).map(waiting).collect()
     }
 }
 
-/// Whether a channel receives questions at all, and so is reminded of them.
-pub(super) fn wants_questions(wants: &Preferences) -> bool {
-    let by_type = crate::history::query::type_fits(EventKind::QuestionOpened.as_str(), &wants.events);
-    wants.min_priority <= priority(EventKind::QuestionOpened)
-        && (by_type || wants.events.iter().any(|word| word == Group::Questions.name()))
+/// Whether a channel reports questions at all. Only such a channel gets reminders.
+pub(super) fn wants_questions(preferences: &Preferences) -> bool {
+    let by_type = crate::history::query::type_fits(EventKind::QuestionOpened.as_str(), &preferences.events);
+    preferences.min_priority <= priority(EventKind::QuestionOpened)
+        && (by_type || preferences.events.iter().any(|word| word == Group::Questions.name()))
 }
