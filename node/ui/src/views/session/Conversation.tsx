@@ -12,8 +12,6 @@ import { resume } from "./resume";
 const STEP = 300;
 const POLL_MS = 1500;
 const ECHO_LOOKS_MAX = 100;
-/** A terminal takes no longer line. */
-const LINE_BYTES_MAX = 4000;
 const SPEAKERS: Record<string, string> = {
   person: "Person",
   agent: "Agent",
@@ -127,15 +125,7 @@ async function type(row: Item, session: Session, text: string): Promise<void> {
     return;
   }
   // In this form a chat takes a line for a message, and never for the answer to a question.
-  const line = `\x10${JSON.stringify(plain)}\n`;
-  if (session.spec.tty && encode(line).length > LINE_BYTES_MAX) {
-    throw new Failure(
-      `this session takes messages of at most ${number(LINE_BYTES_MAX)} bytes`,
-      "send it in parts",
-      "INVALID_ARGUMENT",
-    );
-  }
-  await send(line);
+  await send(`\x10${JSON.stringify(plain)}\n`);
 }
 
 function Composer({ row, session }: { row: Item; session: Session }) {
