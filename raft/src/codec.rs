@@ -1,11 +1,12 @@
-//! The local envelope around log values and meta cells: version byte, bincode header, checksum, chain.
+//! The envelope around each value that a node stores for Raft: log entries, and single values of metadata such as the vote (called
+//! cells). An envelope has a version byte, a header, the body and a checksum.
 //!
-//! This is the only file that uses bincode. It is unmaintained, so nothing that is sent or outlives a binary depends on it: the body
-//! inside the envelope is protobuf, and the envelope's bytes are pinned by the golden test below.
+//! This is the only file that uses bincode. That crate is unmaintained, so it encodes only the header and is never used on the network.
+//! The body is protobuf, and the golden test below fixes the envelope's bytes.
 
 use bincode::config::{Configuration, Fixint, LittleEndian, NoLimit};
 
-/// First byte of every envelope. A new layout takes the next number and keeps reading this one.
+/// The first byte of every envelope. A new layout must take the next number, and the program must still read this one.
 const VERSION: u8 = 1;
 
 /// Bytes of the checksum after the envelope.
@@ -31,9 +32,10 @@ pub enum CodecError {
 
 #[derive(bincode::Encode, bincode::BorrowDecode)]
 struct Header<'a> {
-    /// Log index of an entry, or the number of a meta cell: a value copied to another place is refused.
+    /// The log index of an entry, or the number of a cell. It reveals a value that was stored under the wrong key.
     place: u64,
-    /// Checksum of the entry before this one (0 where there was none): links the log into a chain (P19).
+    /// The checksum of the previous log entry, or 0 if there is none. It reveals an entry that belongs to a different log (rule P19 in
+    /// docs/protocol.md).
     chain: u32,
     body: &'a [u8],
 }
@@ -42,16 +44,16 @@ struct Header<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Record<'a> {
     pub chain: u32,
-    /// This value's own checksum: what the next entry's `chain` must be.
+    /// This value's own checksum, which the next entry stores as its `chain`.
     pub checksum: u32,
     pub body: &'a [u8],
 }
 
-/// Wraps `body` and returns the bytes with their checksum.
+/// Wraps `body` in an envelope. Returns the envelope, and separately the checksum at its end.
 pub fn seal(place: u64, chain: u32, body: &[u8]) -> (Vec<u8>, u32) {
     let mut bytes = Vec::with_capacity(body.len() + 32);
     bytes.push(VERSION);
-    // Encoding integers and a slice into a Vec cannot fail; an empty header would be refused on reading, never misread.
+    // Encoding integers and a slice into a `Vec` cannot fail. If it did, the envelope would lack its header and `open` would refuse it.
     if let Ok(header) = bincode::encode_to_vec(Header { place, chain, body }, BINCODE) {
         bytes.extend_from_slice(&header);
     }
@@ -91,7 +93,7 @@ pub fn open(place: u64, bytes: &[u8]) -> Result<Record<'_>, CodecError> {
 mod tests {
     use super::*;
 
-    /// Bytes of a released layout: they must decode for ever.
+    /// An envelope as released versions write it. Every later version must be able to decode it.
     const GOLDEN: &[u8] = &[
         1, // version
         7, 0, 0, 0, 0, 0, 0, 0, // place
@@ -121,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn every_cut_is_refused_and_so_is_another_place() {
+    fn a_truncated_or_misplaced_value_is_refused() {
         for length in 0..GOLDEN.len() {
             assert!(open(7, &GOLDEN[..length]).is_err(), "{length} bytes");
         }
@@ -129,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_version_names_itself() {
+    fn an_unknown_version_is_named_in_the_error() {
         let mut bytes = GOLDEN.to_vec();
         bytes[0] = 9;
         let end = bytes.len() - CHECKSUM_BYTES;

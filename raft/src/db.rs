@@ -1,4 +1,5 @@
-//! Opens the two databases: options, column family names, and conversion of RocksDB's errors to ours.
+//! Opens a node's two RocksDB databases, one for the Raft log and one for the state. This file has their options and column families, and
+//! converts RocksDB's errors.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,7 +11,7 @@ use rocksdb::{
 
 use crate::error::OpenError;
 
-/// Format of both databases. A node that finds a higher one opens nothing (P22).
+/// The storage format of both databases. A node refuses to open a database with a higher number (rule P22 in docs/protocol.md).
 pub(crate) const FORMAT: u32 = 1;
 
 pub(crate) const LOGS: &str = "logs";
@@ -22,29 +23,28 @@ pub(crate) const RUNNER_EVENTS: &str = "runner_events";
 const LOG_FAMILIES: [&str; 2] = [LOGS, META];
 pub(crate) const STATE_FAMILIES: [&str; 4] = [ROWS, EVENTS, RUNNER_EVENTS, META];
 
-/// Memtable per column family: the idle node must stay under 60 MiB, and a flush of this size takes
-/// tens of milliseconds in the background.
+/// The size of each column family's memtable. It keeps an idle node under 60 MiB, and a background flush takes only tens of milliseconds.
 const WRITE_BUFFER_BYTES: usize = 8 << 20;
 
-/// Bound on WAL files kept for memtables that are not flushed yet, hence on replay at start.
+/// Limits the write-ahead log (WAL) files of unflushed memtables, and so the time that RocksDB needs to replay them at startup.
 const WAL_BYTES_MAX: u64 = 64 << 20;
 
-/// Bytes of a growing file that the kernel may hold back: a millisecond of a slow disk.
-const WRITE_AT_ONCE_BYTES: u64 = 256 << 10;
+/// RocksDB has the kernel write out a growing file after this many bytes. A slow disk needs a millisecond for them.
+const BYTES_PER_SYNC: u64 = 256 << 10;
 
-/// Uncompressed blocks kept for reads; replication reads from the log's own cache.
+/// The cache of uncompressed blocks. It can be small, because the log store keeps the newest entries in a cache of its own.
 const BLOCK_CACHE_BYTES: usize = 4 << 20;
 
-/// Open table files; the log of 1 GiB has far fewer.
+/// Maximum open table files. A log at its size limit of 1 GiB has far fewer.
 const OPEN_FILES_MAX: i32 = 256;
 
-/// What to do with a write-ahead log that does not read to its end.
+/// What to do if a write-ahead log cannot be read to its end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Recovery {
-    /// A partial record at the very end means a crash; anything else is damage, and opening fails (P19).
+    /// Accept a partial record at the very end, which a crash leaves. Treat anything else as damage, and fail to open (rule P19).
     RefuseDamage,
-    /// Keep the consistent prefix: for the state database, whose tail is re-applied from the log, and for
-    /// `recover --accept-loss`.
+    /// Keep everything before the first bad record. This is for `recover --accept-loss`, and for the state database, whose lost writes
+    /// are applied again from the Raft log.
     KeepPrefix,
 }
 
@@ -68,9 +68,9 @@ fn options(create: bool, recovery: Recovery) -> Options {
     options.set_log_level(LogLevel::Warn);
     options.set_stats_dump_period_sec(0);
     options.set_stats_persist_period_sec(0);
-    // Written a little at a time: a sync of the log waits for all that its file system has to write.
-    options.set_bytes_per_sync(WRITE_AT_ONCE_BYTES);
-    options.set_wal_bytes_per_sync(WRITE_AT_ONCE_BYTES);
+    // Write files out in small steps, because a sync of the Raft log also waits for other pending writes on its file system.
+    options.set_bytes_per_sync(BYTES_PER_SYNC);
+    options.set_wal_bytes_per_sync(BYTES_PER_SYNC);
     options
 }
 
@@ -90,13 +90,13 @@ fn open(path: &Path, families: &[&str], options: &Options) -> Result<DB, OpenErr
         |name: &str| if name == LOGS { DBCompressionType::None } else { DBCompressionType::Lz4 };
     let families: Vec<(&str, Options)> =
         families.iter().map(|name| (*name, family_options(compression(name), &cache))).collect();
-    DB::open_cf_with_opts(options, path, families).map_err(|error| refused(path, &error))
+    DB::open_cf_with_opts(options, path, families).map_err(|error| open_error(path, &error))
 }
 
 /// Opens the log database.
 pub(crate) fn open_log(path: &Path, create: bool, recovery: Recovery) -> Result<DB, OpenError> {
     let mut options = options(create, recovery);
-    // One write to the file for all that a sync covers.
+    // Buffer writes in memory, so that all writes of one sync reach the file in one system call.
     options.set_manual_wal_flush(true);
     open(path, &LOG_FAMILIES, &options)
 }
@@ -113,7 +113,7 @@ pub(crate) fn open_snapshot(path: &Path) -> io::Result<DB> {
         .map_err(to_io)
 }
 
-/// The handle of a column family that every database of that kind was opened with.
+/// The handle of the column family `name`.
 pub(crate) fn family<'db>(db: &'db DB, name: &str) -> io::Result<&'db ColumnFamily> {
     db.cf_handle(name).ok_or_else(|| io::Error::other(format!("column family {name} is not open")))
 }
@@ -129,7 +129,7 @@ pub(crate) fn to_io(error: rocksdb::Error) -> io::Error {
     io::Error::new(kind, error.into_string())
 }
 
-fn refused(path: &Path, error: &rocksdb::Error) -> OpenError {
+fn open_error(path: &Path, error: &rocksdb::Error) -> OpenError {
     let message = error.as_ref();
     if error.kind() == ErrorKind::Corruption {
         return corrupt(named_file(path, message), message);
@@ -143,7 +143,7 @@ fn refused(path: &Path, error: &rocksdb::Error) -> OpenError {
     OpenError::Io { path: path.to_path_buf(), source: to_io(error.clone()) }
 }
 
-/// The error that names the file and the remedy.
+/// Builds the error for a damaged file, with advice on how to recover.
 pub(crate) fn corrupt(file: PathBuf, detail: impl Into<String>) -> OpenError {
     OpenError::Corrupt { file, detail: detail.into(), way_out: RECOVERY_ADVICE.into() }
 }
@@ -153,7 +153,7 @@ pub(crate) const RECOVERY_ADVICE: &str = "nothing was changed: restore the data 
      cluster of one node, keep what is readable with `stratavored recover --accept-loss --data-dir DIR`; or, in a \
      larger cluster, remove this node and let it join again with an empty directory";
 
-/// The file that the message names, else the newest write-ahead log of the directory, else the directory.
+/// The file to blame for an error: the one that RocksDB's message names, otherwise the newest write-ahead log, otherwise the directory.
 fn named_file(dir: &Path, message: &str) -> PathBuf {
     let is_name = |word: &&str| {
         [".log", ".sst", "CURRENT"].iter().any(|end| word.ends_with(end)) || word.contains("MANIFEST-")

@@ -1,4 +1,4 @@
-//! This crate's public errors. Refusals of commands are not errors: they are replies.
+//! This crate's public errors. A command that is committed and then refused is not an error here: the refusal is its reply.
 
 use std::io;
 use std::path::PathBuf;
@@ -17,7 +17,8 @@ pub enum OpenError {
     /// The directory belongs to another node or cluster.
     #[error("{} belongs to {found}, not to {expected}; use this node's own data directory", dir.display())]
     Foreign { dir: PathBuf, expected: String, found: String },
-    /// The log lost what this node had acknowledged (P19): it must not vote again under this id.
+    /// The log has lost entries that this node had acknowledged, so the node must not vote again under this id (rule P19 in
+    /// docs/protocol.md). The high-water mark is the file that records how far the log had been synced.
     #[error(
         "{} has less than this node acknowledged: it has {have}, the high-water mark says {mark}; {way_out}",
         dir.display()
@@ -29,7 +30,7 @@ pub enum OpenError {
         dir.display()
     )]
     UnknownFormat { dir: PathBuf, found: u32, known: u32 },
-    /// The cluster was finalized to a version that this program does not know (P22).
+    /// `cluster finalize` has raised the cluster version above what this program supports (rule P22).
     #[error(
         "{} is of a cluster with version {found}, this program knows up to {known}: after `cluster finalize` there \
          is no way back; run the newer version",
@@ -39,10 +40,10 @@ pub enum OpenError {
     /// There is no cluster in the directory yet.
     #[error("{} holds no cluster; run `stratavored init` or `stratavored join` first", dir.display())]
     NotInitialized { dir: PathBuf },
-    /// `bootstrap` found something already there.
+    /// A new node was to be created in a directory that already holds cluster data.
     #[error("{} already holds a cluster; choose an empty directory", dir.display())]
     AlreadyInitialized { dir: PathBuf },
-    /// Others may have what this node lost (P19).
+    /// A single-node recovery was refused, because other voters may still have the entries that this node lost.
     #[error(
         "{} is of a cluster with {voters} voters: the others may have the entries that this node lost, and recovering \
          it alone discards those",
@@ -52,7 +53,7 @@ pub enum OpenError {
     /// There is no data from which a forced recovery could continue.
     #[error("nothing was recovered: {0}")]
     NotRecoverable(String),
-    /// A forced recovery was interrupted (P1).
+    /// A forced recovery was interrupted (rule P1).
     #[error(
         "{} is half recovered, so neither its old state nor the new one can be run: the recovery was interrupted",
         dir.display()
@@ -64,7 +65,7 @@ pub enum OpenError {
     /// The consensus core did not start.
     #[error("consensus did not start: {0}")]
     Core(String),
-    /// The disk or the operating system refused.
+    /// A file operation failed.
     #[error("{}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
 }
@@ -79,10 +80,10 @@ impl OpenError {
 /// Why a proposal has no reply.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Nothing was written; ask the leader.
+    /// Nothing was written. The caller can retry on the leader.
     #[error("this node does not lead{}", leader.map_or_else(String::new, |id| format!("; node {id} does")))]
     NotLeader { leader: Option<NodeId> },
-    /// The entry may or may not take effect: look it up, or retry with the same request id.
+    /// The entry may or may not take effect. The caller can check the state, or retry with the same request id.
     #[error("the outcome is unknown: {0}; retry with the same request id")]
     Unknown(String),
     /// The node is stopping or its storage failed; nothing more will be accepted.
@@ -91,7 +92,7 @@ pub enum ProposeError {
     /// The leader cannot accept the entry; nothing was written, and retrying does not help.
     #[error("{0}")]
     Refused(String),
-    /// Above [`crate::ENTRY_BYTES_MAX`] (P23); nothing was written.
+    /// The entry is larger than [`crate::ENTRY_BYTES_MAX`]. Nothing was written.
     #[error("the command has {bytes} bytes, at most {max} are allowed")]
     TooLarge { bytes: usize, max: usize },
 }
@@ -99,7 +100,7 @@ pub enum ProposeError {
 /// Why a linearizable read was not confirmed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// Ask the leader.
+    /// No leader was reached, or the operation needs this node to be the leader.
     #[error("this node does not lead{}", leader.map_or_else(String::new, |id| format!("; node {id} does")))]
     NotLeader { leader: Option<NodeId> },
     /// No quorum answered in time.
@@ -113,7 +114,7 @@ pub enum ReadError {
 /// Why leadership was not handed over.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
-    /// Ask the leader.
+    /// Only the leader can transfer leadership.
     #[error("this node does not lead{}", leader.map_or_else(String::new, |id| format!("; node {id} does")))]
     NotLeader { leader: Option<NodeId> },
     /// Nothing was changed: no node can take over.
@@ -133,19 +134,19 @@ pub enum BackupError {
     /// The file is not a backup, or is incomplete; or the state to back up is damaged.
     #[error("{} cannot be used: {detail}", path.display())]
     Damaged { path: PathBuf, detail: String },
-    /// A newer program made it (P22).
+    /// A newer program wrote the backup.
     #[error("{} was made by a newer version; use that one to restore it", path.display())]
     Newer { path: PathBuf },
     /// The backup belongs to another cluster.
     #[error("{} is a backup of cluster {found}, not of {expected}", path.display())]
     OtherCluster { path: PathBuf, expected: String, found: String },
-    /// It cannot be restored as it was asked for.
+    /// The caller of the restore refused the backup after inspecting its content.
     #[error("{0}")]
     Refused(String),
     /// The data directory was refused, or the restored node did not start.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The disk or the operating system refused.
+    /// A file operation failed.
     #[error("{}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
 }
@@ -157,13 +158,13 @@ impl BackupError {
     }
 }
 
-/// Why state was not checked or rebuilt; nothing was changed.
+/// Why this node's state could not be checked or replaced with a peer's copy. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum RebuildError {
-    /// The peer is unknown, unreachable, or its state is damaged too: take another one.
+    /// The peer is unknown or unreachable, or its state is damaged too. The caller should try another peer.
     #[error("{0}")]
     Peer(String),
-    /// This node does not catch up to the peer's position: it is cut off.
+    /// This node did not catch up with the peer's log position in time, probably because it is cut off from the leader.
     #[error(
         "this node does not reach entry {at}, where the peer's state is; look at its connection to the leader"
     )]
@@ -179,7 +180,7 @@ pub enum RebuildError {
 /// Why stored events could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum EventError {
-    /// The events after the given one are partly gone: the oldest kept one is named.
+    /// Some of the requested events have been deleted. `oldest` is the oldest event that is still stored.
     #[error("events up to {oldest} have been deleted by retention; ask again from {oldest}")]
     Trimmed { oldest: stratavore_model::EventId },
     /// The state database cannot be read.
@@ -190,10 +191,10 @@ pub enum EventError {
 /// Why the membership was not changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
-    /// Ask the leader.
+    /// Only the leader can change the membership.
     #[error("this node does not lead{}", leader.map_or_else(String::new, |id| format!("; node {id} does")))]
     NotLeader { leader: Option<NodeId> },
-    /// Another change is in flight, or the membership is not what the caller saw (P21).
+    /// Another change is in progress, or the membership has changed since the caller read it (rule P21).
     #[error("the membership was not changed: {0}")]
     Conflict(String),
     /// The outcome is unknown, or the node stopped.

@@ -1,4 +1,5 @@
-//! The one place where a storage failure ends the node: a failed write is "unknown", never "absent".
+//! Collects the failures that must stop the node. After a failed write nobody knows what is on disk, so the node may not continue as if
+//! the write had not happened.
 
 use std::io;
 use std::path::PathBuf;
@@ -12,7 +13,8 @@ use crate::cluster::reserve;
 #[derive(Debug, Clone)]
 pub(crate) struct Fatal {
     reason: Arc<watch::Sender<Option<String>>>,
-    /// Freed on a full disk, so that the restarted process can open its databases (P26).
+    /// The path of the reserve file. It is deleted on a full disk, so that the restarted process has space to open its databases (rule
+    /// P26 in docs/protocol.md).
     reserve: PathBuf,
 }
 
@@ -21,7 +23,7 @@ impl Fatal {
         Self { reason: Arc::new(watch::Sender::new(None)), reserve }
     }
 
-    /// Reports a storage failure; on a full disk the reserve file is freed.
+    /// Reports that the storage operation `doing` failed. If the disk is full, this also deletes the reserve file.
     pub(crate) fn storage(&self, doing: &str, error: &io::Error) {
         let mut reason = format!("{doing} failed: {error}");
         if error.kind() == io::ErrorKind::StorageFull {
@@ -49,13 +51,13 @@ impl Fatal {
         self.reason.borrow().clone()
     }
 
-    /// Waits for the first failure; never returns while all is well.
+    /// Waits for the first failure, and returns its reason.
     pub(crate) async fn wait(&self) -> String {
         let mut receiver = self.reason.subscribe();
         let reason = receiver.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
         match reason {
             Some(reason) => reason,
-            // The sender lives in `self`, so this is not reached; waiting is the honest answer.
+            // Unreachable, because `self` holds the sender. Without a failure there is nothing to return.
             None => std::future::pending().await,
         }
     }

@@ -1,4 +1,4 @@
-//! Fault injection for external tests: no product binary calls any of this.
+//! Fault injection for the tests of other crates. The product never calls it.
 
 use std::io;
 use std::path::Path;
@@ -13,12 +13,14 @@ use crate::record::{decode_row, encode_row};
 use crate::state::db::{StateDb, put_digest};
 use crate::state::store::active_database;
 
-/// What happens to the digest stored beside the rows.
+/// What happens to the digest, the hash over all rows that is stored with them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AlteredDigest {
     /// Unchanged, so that the node detects the damage itself at startup: simulates a broken disk.
     Kept,
-    /// Updated to match, so that only a comparison with other nodes detects the damage (P24): simulates a bug in apply.
+    /// Updated to match the altered rows, so that only a comparison with other nodes detects the damage (rule P24 in docs/protocol.md).
+    /// Simulates a bug that makes nodes apply an entry differently.
+    // RENAME: Recomputed
     Fitted,
 }
 
@@ -30,9 +32,9 @@ pub struct Altered {
 }
 
 /// Appended to the path of every project.
-const MARK: &str = "/altered";
+const PATH_SUFFIX: &str = "/altered";
 
-/// Changes the path of every project in a stopped node's state database, behind the program's back.
+/// Changes the path of every project directly in a stopped node's state database, without going through the Raft log.
 ///
 /// # Errors
 /// [`OpenError::Locked`] while the node runs; also when the directory does not belong to a node.
@@ -55,7 +57,7 @@ fn rewrite(store: &StateDb, digest: AlteredDigest) -> io::Result<Vec<String>> {
         let (key, value) = item.map_err(to_io)?;
         if let model::Row::Project(project) = decode_row(&value)? {
             names.push(project.name.to_string());
-            let path = [project.path.as_str(), MARK].concat();
+            let path = [project.path.as_str(), PATH_SUFFIX].concat();
             let altered = model::ProjectRecord { path, ..model::ProjectRecord::clone(&project) };
             batch.put_cf(rows, key, encode_row(&altered.into()));
         }

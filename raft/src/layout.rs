@@ -40,6 +40,7 @@ impl Layout {
         self.state().join("snapshots")
     }
 
+    /// The high-water mark, which records how far the log has been synced.
     pub(crate) fn mark(&self) -> PathBuf {
         self.root.join("high-water-mark")
     }
@@ -49,12 +50,13 @@ impl Layout {
         self.root.join("recovering")
     }
 
+    /// A file that occupies disk space, and is deleted when the disk is full.
     pub(crate) fn reserve(&self) -> PathBuf {
         self.root.join("reserve")
     }
 }
 
-/// Makes a directory entry durable: without it, create, rename and remove are not.
+/// Syncs a directory. A file's creation, renaming or removal is durable only after this.
 pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }

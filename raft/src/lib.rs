@@ -1,8 +1,8 @@
-//! Consensus and storage behind one handle: openraft and RocksDB do not show outside this crate.
+//! Raft consensus and storage for a node, behind one [`Handle`]. No type of openraft or RocksDB appears in this crate's interface.
 //!
-//! A proposal is encoded once, appended to the log database, synced together with its neighbours by one
-//! thread, replicated, and applied: the model decides what changes, one RocksDB batch records it with the
-//! events and the position, and the answer goes back. State is read from memory.
+//! A proposal is encoded once and appended to the log database. One thread syncs all recent appends to disk together. Once the entry is
+//! committed, each node applies it: the `model` crate computes the changes, the caller gets its reply, and one RocksDB write batch stores
+//! the changed rows, the events and the log position. Reads of the state are served from memory.
 
 mod client;
 mod cluster;

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Upper bounds of the latency buckets, in microseconds: from half an fdatasync on a good disk to "stuck".
+/// Upper bounds of the latency buckets, in microseconds. They range from half an `fdatasync` on a fast disk to a disk that hangs.
 pub const LATENCY_BUCKETS_US: [u64; 14] =
     [100, 200, 400, 600, 1_000, 2_000, 4_000, 8_000, 16_000, 50_000, 100_000, 500_000, 1_000_000, 5_000_000];
 
@@ -52,7 +52,7 @@ pub struct LatencySnapshot {
 pub(crate) struct Counters {
     /// From the call of `propose` to the reply.
     pub(crate) commit: Latency,
-    /// One sync of the log's WAL.
+    /// The duration of one sync of the log.
     pub(crate) sync: Latency,
     pub(crate) synced_jobs: AtomicU64,
     pub(crate) applied_entries: AtomicU64,
@@ -86,7 +86,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// As it is shown.
+    /// The role as it appears in output.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -113,19 +113,20 @@ pub struct RaftMetrics {
     pub snapshot: u64,
     /// Index of the newest deleted entry; 0 when there is none.
     pub purged: u64,
-    /// Propose to reply, on this node.
+    /// The time from a proposal on this node to its reply.
     pub commit_latency: LatencySnapshot,
-    /// Syncs of the log.
+    /// The duration of the log's syncs.
     pub sync_latency: LatencySnapshot,
-    /// Appends, votes and truncations that those syncs covered: above the number of syncs = group commit.
+    /// The number of appends, votes and truncations that were synced. It exceeds the number of syncs when several writes share one.
     pub synced_writes: u64,
     pub applied_entries: u64,
     pub apply_batches: u64,
-    /// Commands that panicked in apply and became `internal_error` (P23): alarm above 0.
+    /// Commands that panicked while being applied, and were refused with `internal_error` (rule P23 in docs/protocol.md). Any value above
+    /// 0 raises an alarm.
     pub apply_panics: u64,
     /// Snapshots from a leader that replaced this node's state.
     pub snapshots_installed: u64,
-    /// False after the reserve file was freed on a full disk and could not be recreated (P26).
+    /// Whether the reserve file exists. The node deletes that file to gain space when the disk is full (rule P26).
     pub reserve_present: bool,
 }
 

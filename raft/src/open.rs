@@ -1,4 +1,7 @@
-//! Opens a node's databases, checks them against each other and the high-water mark, starts the core.
+//! Opens a node: opens its log and state databases, checks them, and starts openraft.
+//!
+//! The main check uses the high-water mark, or "mark": a separate file that records how far the log had been synced. A node whose log
+//! ends below its mark has lost entries that it acknowledged, and must not start (rule P19 in docs/protocol.md).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -28,7 +31,7 @@ use crate::state::machine::StateMachine;
 use crate::state::store::StateStore;
 use crate::types::LogId;
 
-/// How long a single voter may take to become leader: two syncs, on any disk that responds at all.
+/// How long a single voter may take to become leader. It needs only two syncs, so any working disk is fast enough.
 const SINGLE_ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The parameters for opening a node.
@@ -38,7 +41,7 @@ pub struct OpenParams {
     pub node_id: NodeId,
     pub cluster_id: ClusterId,
     pub timings: RaftTimings,
-    /// Dials other nodes; none for a node that has no peers.
+    /// Opens connections to other nodes. `None` for a node that has no peers.
     pub connector: Option<Connector>,
 }
 
@@ -53,7 +56,7 @@ impl std::fmt::Debug for OpenParams {
     }
 }
 
-/// Both stores, checked.
+/// The opened and checked log and state, and what they share.
 pub(crate) struct Stores {
     pub(crate) log: LogStore,
     pub(crate) state: StateStore,
@@ -61,14 +64,14 @@ pub(crate) struct Stores {
     pub(crate) fatal: Fatal,
 }
 
-/// Opens the node and starts consensus. When it returns, everything up to the node's own committed position is applied (P20), and a
-/// single voter leads in a new term.
+/// Opens the node and starts Raft. When this returns, the node has applied every entry that it knew to be committed (rule P20). If it is
+/// the only voter, it is also the leader of a new term.
 ///
 /// # Errors
-/// See [`OpenError`]; nothing was changed then, and the node must not serve.
+/// See [`OpenError`]. Nothing was changed then, and the node must not serve requests.
 pub async fn open(params: OpenParams) -> Result<(Handle, RaftServer), OpenError> {
     let layout = Layout::new(&params.data_dir);
-    recovering::refuse(&layout)?;
+    recovering::check_finished(&layout)?;
     let identity = Identity { node_id: params.node_id, cluster_id: params.cluster_id };
     let stores = tokio::task::spawn_blocking(move || open_stores(&layout, identity))
         .await
@@ -107,7 +110,7 @@ pub(crate) fn open_stores(layout: &Layout, identity: Identity) -> Result<Stores,
     let damaged = |error: io::Error| db::corrupt(log_dir.clone(), error.to_string());
     identity.check(&log_dir, read_cell(&log, Cell::Identity).map_err(damaged)?)?;
     let tail = match Tail::scan(&log).map_err(damaged)? {
-        Scan::Sound(tail) => tail,
+        Scan::Intact(tail) => tail,
         Scan::Damaged { error, .. } => return Err(damaged(error)),
     };
     let fatal = Fatal::new(layout.reserve());
@@ -118,13 +121,13 @@ pub(crate) fn open_stores(layout: &Layout, identity: Identity) -> Result<Stores,
     let file = open_mark(layout)?;
     check_mark(layout, &tail, &state, file.written())?;
     if let Err(error) = reserve::ensure(&layout.reserve()) {
-        // The node must be able to start on a full disk, or nobody could clean up through it (P26).
+        // This is only a warning. The node must be able to start on a full disk, so that an operator can clean up through it (rule P26).
         tracing::warn!(%error, "the reserve file could not be made; free disk space");
     }
     assemble(log, tail, file, state, counters, fatal)
 }
 
-/// P22: refuses a cluster version newer than this program; applying its entries would make nodes diverge.
+/// Refuses a cluster version that is newer than this program, which would apply entries differently from the other nodes (rule P22).
 fn check_version(layout: &Layout, state: &StateStore) -> Result<(), OpenError> {
     let known = stratavore_model::COMMAND_VERSION;
     let found = state.image().state.cluster().map_or(0, |cluster| cluster.version);
@@ -134,7 +137,7 @@ fn check_version(layout: &Layout, state: &StateStore) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Puts checked parts together and starts their threads.
+/// Builds [`Stores`] from the checked databases, and starts the threads that sync the log and write the mark.
 pub(crate) fn assemble(
     log: rocksdb::DB,
     tail: Tail,
@@ -147,7 +150,7 @@ pub(crate) fn assemble(
     let durable = Mark { vote: tail.vote, last: tail.last.or(tail.purged), purged: tail.purged };
     let reporter = fatal.clone();
     let start = || {
-        // After a crash the opened log may be ahead of its last sync, and the mark is about to attest all of it.
+        // After a crash, the log may contain unsynced entries. Sync them before the mark records them as durable.
         log.flush_wal(true).map_err(db::to_io)?;
         let mark = MarkKeeper::start(file, durable, move |error| reporter.report(error))?;
         LogStore::start(log, tail, mark, counters.clone(), fatal.clone())
@@ -169,8 +172,8 @@ pub(crate) fn open_mark(layout: &Layout) -> Result<MarkFile, OpenError> {
     }
 }
 
-/// P19: a node that has less than it acknowledged must not take part. Purged entries, a snapshot and applied
-/// state count as present.
+/// Refuses a node that has lost entries or a vote that it acknowledged. An entry counts as present if it is in the log, was purged, is in
+/// a snapshot, or was applied.
 fn check_mark(layout: &Layout, tail: &Tail, state: &StateStore, mark: &Mark) -> Result<(), OpenError> {
     let snapshot = state.snapshot().as_ref().and_then(|(meta, _)| meta.last_log_id);
     let have = tail.last.max(tail.purged).max(snapshot).max(state.image().applied);
@@ -208,11 +211,11 @@ pub(crate) fn is_initialized(data_dir: &Path) -> bool {
 }
 
 impl Handle {
-    /// A single voter need not wait for an election timeout.
+    /// If this node is the only voter, elects it now instead of after an election timeout.
     async fn elect_if_single(&self) -> Result<(), OpenError> {
         let raft = self.raft();
         let id = *raft.node_id();
-        // Asks the core directly: its metrics are empty until its first iteration.
+        // Ask openraft directly, because its metrics are empty until its main loop has run once.
         let alone = raft
             .with_raft_state(move |state| state.membership_state.effective().voter_ids().eq([id]))
             .await

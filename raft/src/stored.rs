@@ -1,4 +1,5 @@
-//! Decoders for stored data and node-to-node messages that work without a node: for the fuzz targets in `chaos/sim`.
+//! Exposes the decoders for stored data and for messages between nodes, so that the fuzz targets in `chaos/sim` can call them without a
+//! node.
 
 use prost::Message;
 use stratavore_proto::raft as pb;
@@ -12,16 +13,16 @@ pub use crate::record::{
 };
 use crate::state::snapshot_stream;
 
-/// One part of a snapshot, header, rows or trailer.
+/// Checks that `bytes` decode as one part of a snapshot: its header, a chunk of rows, or its trailer.
 ///
 /// # Errors
-/// Says what is wrong with it.
+/// A description of what is malformed.
 pub fn check_snapshot_part(bytes: &[u8]) -> Result<(), String> {
     let request = pb::SnapshotRequest::decode(bytes).map_err(|error| error.to_string())?;
     match request.part.ok_or("an empty part")? {
-        Part::Header(header) => {
-            snapshot_stream::Opening::of(header).map(drop).map_err(|status| status.message().to_owned())
-        }
+        Part::Header(header) => snapshot_stream::DecodedHeader::from_pb(header)
+            .map(drop)
+            .map_err(|status| status.message().to_owned()),
         Part::Chunk(chunk) => {
             chunk.rows.iter().try_for_each(snapshot_stream::check_row).map_err(|error| error.to_string())
         }
@@ -29,10 +30,10 @@ pub fn check_snapshot_part(bytes: &[u8]) -> Result<(), String> {
     }
 }
 
-/// The header of a backup, without the frame around it.
+/// Decodes the header of a backup. `body` excludes the length and checksum that precede it in the file.
 ///
 /// # Errors
-/// Says what is wrong with it.
+/// A description of what is malformed.
 pub fn check_backup_header(body: &[u8]) -> Result<backup::BackupHeader, String> {
-    backup::header_of(std::path::Path::new("backup"), body).map_err(|error| error.to_string())
+    backup::decode_header(std::path::Path::new("backup"), body).map_err(|error| error.to_string())
 }

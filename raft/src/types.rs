@@ -1,4 +1,4 @@
-//! The types openraft is instantiated with. Nothing of this file leaves the crate.
+//! The types with which this crate instantiates openraft. None of them is public.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,7 +9,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use stratavore_model as model;
 
 openraft::declare_raft_types!(
-    /// One leader per term (`leader_id_std`), so that a term identifies its leader: P7 depends on it.
+    /// `leader_id_std` allows only one leader per term, as in standard Raft. Entries that are valid in one term only rely on this (rule
+    /// P7 in docs/protocol.md).
     pub(crate) TypeConfig:
         D = Command,
         R = Response,
@@ -37,8 +38,8 @@ pub(crate) struct Member {
     pub(crate) raft_address: String,
 }
 
-/// A replicated command: the bytes that are stored and sent, and the decoded entry where it is at hand
-/// (on the node that proposed it). Apply decodes what came from disk or from a peer.
+/// A replicated command, as the bytes that are stored and sent. The leader also keeps the decoded entry, to save decoding it again when
+/// it is applied.
 #[derive(Clone, PartialEq)]
 pub(crate) struct Command {
     pub(crate) bytes: Bytes,
@@ -64,7 +65,7 @@ impl fmt::Display for Command {
     }
 }
 
-// openraft asks for serde; our formats go through `record` and `codec` instead.
+// openraft requires serde, but this crate stores and sends commands through `record` and `codec` instead.
 impl Serialize for Command {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_bytes(&self.bytes)
@@ -77,7 +78,7 @@ impl<'de> Deserialize<'de> for Command {
     }
 }
 
-/// What apply answers to the proposer: nothing for blank and membership entries.
+/// The result of applying an entry. Blank and membership entries have no reply.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Response {
     pub(crate) reply: Option<model::Reply>,

@@ -1,24 +1,26 @@
-//! Advice on what would make a runner fit.
+//! Builds the advice that `stratavore explain` prints for a runner that fits no host. A `Need` is what the runner requires of a host, and
+//! a `Misfit` is one reason why a host does not meet it.
 
 use stratavore_model::constraints::shortages;
 use stratavore_model::{HostLoad, HostRecord, Misfit, Need, misfits, session};
 
-use crate::filter::{cores, flag, missing_labels, size, untolerated};
+use crate::filter::{flag, format_bytes, format_cores, missing_labels, untolerated};
 use crate::score::lacking;
 use crate::view::View;
 
-/// All changes needed on the host that needs the fewest; waiting counts less than a change.
+/// Lists the steps that would make the runner fit the nearest host. That is the host with the fewest problems that waiting does not
+/// solve. If the runner asked for a particular host, that host is chosen.
 pub(crate) fn advice(view: &View<'_>, need: &Need<'_>) -> String {
     let empty = HostLoad::default();
     let nearest = view.hosts.iter().min_by_key(|(host, load)| {
         let misfits = misfits(host, load, need);
-        let lasting =
+        let permanent =
             misfits.iter().filter(|misfit| !misfit.is_resource() || misfit.applies(host, &empty, need));
-        (misfits.contains(&Misfit::OtherHost), lasting.count(), misfits.len(), lacking(host, load, need))
+        (misfits.contains(&Misfit::OtherHost), permanent.count(), misfits.len(), lacking(host, load, need))
     });
     let Some((host, load)) = nearest else { return String::new() };
     let mut steps = Vec::new();
-    // The labels that the advice adds count for the conditions.
+    // The advice adds the missing labels, so the later checks must see them on the host.
     let mut host = (*host).clone();
     for misfit in Misfit::ALL {
         if misfit.applies(&host, load, need) {
@@ -59,21 +61,27 @@ fn steps_for(misfit: Misfit, host: &HostRecord, load: &HostLoad, need: &Need<'_>
         Misfit::Isolation => "let its agent run as root, so that it can give each person an account".into(),
         Misfit::Slots => {
             let [all, used, needed] = [host.slots, load.slots, need.slots].map(u64::from);
-            room("slots", "--slots ", [all, used, needed], |slots| slots.to_string())
+            capacity_advice("slots", "--slots ", [all, used, needed], |slots| slots.to_string())
         }
-        Misfit::Cpu => room("cpu cores", "--cpu ", [host.cpu_milli, load.cpu_milli, need.cpu_milli], cores),
-        Misfit::Memory => {
-            room("memory", "--memory ", [host.memory_bytes, load.memory_bytes, need.memory_bytes], |bytes| {
-                size(bytes).replace(' ', "")
-            })
-        }
+        Misfit::Cpu => capacity_advice(
+            "cpu cores",
+            "--cpu ",
+            [host.cpu_milli, load.cpu_milli, need.cpu_milli],
+            format_cores,
+        ),
+        Misfit::Memory => capacity_advice(
+            "memory",
+            "--memory ",
+            [host.memory_bytes, load.memory_bytes, need.memory_bytes],
+            |bytes| format_bytes(bytes).replace(' ', ""),
+        ),
         Misfit::Resource => {
             let short = shortages(&need.constraints.resources, &host.resources, load.resources());
             let step = short.map(|short| match short.all {
                 0 => format!("run `stratavore hosts resources {name} {}={}`", short.name, short.needed),
                 all => {
                     let amounts = [all, load.resources().get(short.name).copied().unwrap_or(0), short.needed];
-                    room(short.name, &format!("--resource {}=", short.name), amounts, |amount| {
+                    capacity_advice(short.name, &format!("--resource {}=", short.name), amounts, |amount| {
                         amount.to_string()
                     })
                 }
@@ -91,10 +99,21 @@ fn steps_for(misfit: Misfit, host: &HostRecord, load: &HostLoad, need: &Need<'_>
     vec![step]
 }
 
-fn room(what: &str, option: &str, [all, used, needed]: [u64; 3], show: impl Fn(u64) -> String) -> String {
+/// Advice for a host that is short of one resource: wait, or launch with less. `all` is the host's total, `option` is the launch flag for
+/// the resource, and `show` formats an amount.
+fn capacity_advice(
+    what: &str,
+    option: &str,
+    [all, used, needed]: [u64; 3],
+    show: impl Fn(u64) -> String,
+) -> String {
     if needed > all {
-        let less = format!("launch with at most {option}{}", show(all));
-        return if used == 0 { less } else { format!("{less}; wait for {} more of its {what}", show(used)) };
+        let launch_smaller = format!("launch with at most {option}{}", show(all));
+        return if used == 0 {
+            launch_smaller
+        } else {
+            format!("{launch_smaller}; wait for {} more of its {what}", show(used))
+        };
     }
     let wait = format!("wait for {} more of its {what}", show(used.saturating_add(needed) - all));
     match all.saturating_sub(used) {

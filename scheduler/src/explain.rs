@@ -1,4 +1,8 @@
-//! Why a runner is where it is, or why it is still pending.
+//! Explains why a runner is where it is, or why it is still pending, for `stratavore explain`.
+//!
+//! A `Need` is what a runner requires of a host, and a misfit is a reason why a host does not meet it. A runner is *admitted* when it
+//! counts toward its project's limit on runners. A *reservation* holds a host's free capacity for a large runner that has waited long. A
+//! batch is a set of runners that must start together.
 
 use stratavore_model::constraints::{EACH_HOST, shortages};
 use stratavore_model::restart::{RESTART_BACKOFF, RESTART_LIMIT, RESTARTS_MAX};
@@ -13,20 +17,21 @@ use crate::filter::{describe, shortage};
 use crate::host_rank::GROUP_MEMBERS;
 use crate::planner::{Choice, Planner};
 use crate::queue::Queue;
-use crate::reservation::prefer;
+use crate::reservation::place_or_reserve_large;
 use crate::score::score;
 use crate::view::View;
 
-/// The planner's view of one runner.
+/// The explanation for one runner.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Explanation {
     /// One sentence.
     pub summary: String,
-    /// What would make it fit; empty unless it waits and no host is feasible.
+    /// What would make the runner fit. Empty unless it is pending and no host is feasible.
     pub advice: String,
     /// Every host that is not removed, best first.
     pub hosts: Vec<HostVerdict>,
-    /// From 1; 0 = not queued. For a runner that waits for quota: its position among its project's waiting runners.
+    /// The position in the queue, counted from 1, or 0 if the runner is not pending. For a runner that is not admitted, it is the
+    /// position among its project's runners that are not admitted.
     pub queue_position: u32,
 }
 
@@ -36,33 +41,34 @@ pub struct HostVerdict {
     pub host: HostId,
     pub name: String,
     pub feasible: bool,
-    /// The predicates that it fails or, for a feasible host, the parts of its score.
+    /// Why the runner does not fit this host or, for a feasible host, what determines the host's rank.
     pub reasons: Vec<String>,
     pub score: i64,
 }
 
-/// Explains a runner from the predicates that the planner uses; none for an unknown runner.
+/// Explains a runner, using the same checks as the planner. Returns `None` for an unknown runner.
 #[must_use]
 pub fn explain(view: &View<'_>, runner: RunnerId, now: Millis) -> Option<Explanation> {
     let runner = view.state.runner(runner)?;
-    let kept = match runner.state {
-        RunnerState::Pending => prefer(&mut Planner::new(view, now), now).kept,
+    let reservations = match runner.state {
+        RunnerState::Pending => place_or_reserve_large(&mut Planner::new(view, now), now).reservations,
         _ => Vec::new(),
     };
     let mut planner = Planner::new(view, now);
-    for (other, host) in kept.iter().filter(|(other, _)| *other != runner.id) {
-        planner.take(view.place_of(*host)?, &Need::of(view.state.runner(*other)?));
+    for (other, host) in reservations.iter().filter(|(other, _)| *other != runner.id) {
+        planner.take(view.index_of(*host)?, &Need::of(view.state.runner(*other)?));
     }
     let hosts = view.hosts.iter().zip(planner.choices(runner));
     let mut hosts: Vec<_> = hosts
-        .map(|((host, load), choice)| (verdict(view, host, load, runner, &kept, choice), choice))
+        .map(|((host, load), choice)| (verdict(view, host, load, runner, &reservations, choice), choice))
         .collect();
     hosts.sort_by_key(|(verdict, choice)| std::cmp::Reverse((verdict.feasible, *choice)));
     let hosts: Vec<_> = hosts.into_iter().map(|(verdict, _)| verdict).collect();
     let is_stuck = runner.state == RunnerState::Pending && !hosts.iter().any(|host| host.feasible);
     let advice = if is_stuck { advice(view, &Need::of(runner)) } else { String::new() };
     let queue_position = position(view, runner, now);
-    let summary = crate::preempt::explained(view, runner, summary(view, runner, &hosts, &kept, now), now);
+    let summary =
+        crate::preempt::extend_summary(view, runner, summary(view, runner, &hosts, &reservations, now), now);
     Some(Explanation { summary, advice, hosts, queue_position })
 }
 
@@ -71,82 +77,85 @@ fn verdict(
     host: &HostRecord,
     load: &HostLoad,
     runner: &RunnerRecord,
-    kept: &Reservations,
+    reservations: &Reservations,
     choice: Choice,
 ) -> HostVerdict {
     let need = Need::of(runner);
-    let (left, _) = with_kept(view, host, load, runner, kept);
-    let (misfits, score) = (misfits(host, load, &need), score(view.policy, host, &left).into());
+    let (reserved_load, _) = load_with_reservations(view, host, load, runner, reservations);
+    let (misfits, score) = (misfits(host, load, &need), score(view.policy, host, &reserved_load).into());
     let mut reasons: Vec<_> = misfits.iter().map(|misfit| describe(*misfit, host, load, &need)).collect();
-    let keeper = keeper(view, host, load, runner, kept);
-    if let Some(keeper) = keeper {
-        reasons.push(format!("keeps its room for {}, which is larger and has waited long", keeper.name));
+    let holder = reservation_holder(view, host, load, runner, reservations);
+    if let Some(holder) = holder {
+        reasons.push(format!("keeps its room for {}, which is larger and has waited long", holder.name));
     } else if misfits.is_empty() {
         let free = host.slots.saturating_sub(load.slots);
         let plural = if load.runners == 1 { "" } else { "s" };
         reasons.push(format!("{free} of {} slots free, {} runner{plural}", host.slots, load.runners));
-        reasons.extend(merits(host, load, &need, choice));
+        reasons.extend(ranking_reasons(host, load, &need, choice));
     }
     if runner.state.is_placed() && runner.host == Some(host.id) {
         reasons.insert(0, "runs here".into());
     }
-    let feasible = misfits.is_empty() && keeper.is_none();
+    let feasible = misfits.is_empty() && holder.is_none();
     HostVerdict { host: host.id, name: host.name.to_string(), feasible, reasons, score }
 }
 
-/// The criteria that rank above the score.
-fn merits(
+/// Describes the criteria that rank a host before its score is compared.
+fn ranking_reasons(
     host: &HostRecord,
     load: &HostLoad,
     need: &Need<'_>,
     (has_tree, has_not_failed, host_rank): Choice,
 ) -> Vec<String> {
-    let mut merits = Vec::new();
-    merits.extend(has_tree.then(|| "has the session's tree, or was asked for".into()));
-    merits.extend((!has_not_failed).then(|| "its last start failed here".into()));
+    let mut reasons = Vec::new();
+    reasons.extend(has_tree.then(|| "has the session's tree, or was asked for".into()));
+    reasons.extend((!has_not_failed).then(|| "its last start failed here".into()));
     for (condition, wanted) in
         need.constraints.preferences().filter(|(condition, _)| condition.holds(host, load))
     {
-        merits.push(format!("{} {condition}", if wanted { "preferred for" } else { "avoided for" }));
+        reasons.push(format!("{} {condition}", if wanted { "preferred for" } else { "avoided for" }));
     }
     match need.constraints.spread.as_str() {
         "" => {}
-        EACH_HOST => merits.push(format!("{} of its group here", host_rank.get(GROUP_MEMBERS))),
-        label => merits.push(format!("{} of its group in this {label}", host_rank.get(GROUP_MEMBERS))),
+        EACH_HOST => reasons.push(format!("{} of its group here", host_rank.get(GROUP_MEMBERS))),
+        label => reasons.push(format!("{} of its group in this {label}", host_rank.get(GROUP_MEMBERS))),
     }
-    merits
+    reasons
 }
 
-/// The runners for which hosts reserve capacity.
+/// Pairs of a waiting runner and the host whose capacity is reserved for it.
 type Reservations = [(RunnerId, HostId)];
 
-/// A host's load including the reservations that come before `runner`, and the first of those.
-fn with_kept<'a>(
+/// A host's load including its reservations for runners other than `runner`, and the first of those runners.
+fn load_with_reservations<'a>(
     view: &View<'a>,
     host: &HostRecord,
     load: &HostLoad,
     runner: &RunnerRecord,
-    kept: &Reservations,
+    reservations: &Reservations,
 ) -> (HostLoad, Option<&'a RunnerRecord>) {
-    let others = kept.iter().filter(|(other, at)| *at == host.id && *other != runner.id);
+    let others =
+        reservations.iter().filter(|(other, reserved_host)| *reserved_host == host.id && *other != runner.id);
     let others: Vec<_> = others.filter_map(|(other, _)| view.state.runner(*other)).collect();
     (others.iter().fold(load.clone(), |load, other| load.with(&Need::of(other))), others.first().copied())
 }
 
-/// The runner that has reserved the capacity of an otherwise feasible host.
-fn keeper<'a>(
+/// If `runner` would fit the host but for a reservation, returns the runner that holds the reservation.
+fn reservation_holder<'a>(
     view: &View<'a>,
     host: &HostRecord,
     load: &HostLoad,
     runner: &RunnerRecord,
-    kept: &Reservations,
+    reservations: &Reservations,
 ) -> Option<&'a RunnerRecord> {
-    let (need, (left, keeper)) = (Need::of(runner), with_kept(view, host, load, runner, kept));
-    keeper.filter(|_| misfit(host, load, &need).is_none() && misfit(host, &left, &need).is_some())
+    let (need, (reserved_load, holder)) =
+        (Need::of(runner), load_with_reservations(view, host, load, runner, reservations));
+    holder.filter(|_| misfit(host, load, &need).is_none() && misfit(host, &reserved_load, &need).is_some())
 }
 
-/// Further back in the queue, the position is by arrival: the exact one requires scanning every runner before it.
-const POSITION_EXACT: usize = 20_000;
+/// Beyond this position in the queue, the order of arrival is reported instead. The exact position requires visiting every earlier
+/// runner.
+const EXACT_POSITIONS_MAX: usize = 20_000;
 
 fn position(view: &View<'_>, runner: &RunnerRecord, now: Millis) -> u32 {
     if runner.state != RunnerState::Pending {
@@ -156,11 +165,11 @@ fn position(view: &View<'_>, runner: &RunnerRecord, now: Millis) -> u32 {
         let mut queue = Queue::of(view.state, now);
         let ids = std::iter::from_fn(|| {
             let next = queue.next()?;
-            queue.done(&next, true);
+            queue.advance(&next, true);
             Some(next.runner.id)
         });
-        let by_arrival = || Some(view.state.queue().position(|id| id == runner.id)?.max(POSITION_EXACT));
-        ids.take(POSITION_EXACT).position(|id| id == runner.id).or_else(by_arrival)
+        let by_arrival = || Some(view.state.queue().position(|id| id == runner.id)?.max(EXACT_POSITIONS_MAX));
+        ids.take(EXACT_POSITIONS_MAX).position(|id| id == runner.id).or_else(by_arrival)
     } else {
         view.state.waiting(&runner.project).position(|other| other.id == runner.id)
     };
@@ -171,24 +180,24 @@ fn summary(
     view: &View<'_>,
     runner: &RunnerRecord,
     hosts: &[HostVerdict],
-    kept: &Reservations,
+    reservations: &Reservations,
     now: Millis,
 ) -> String {
     match runner.shown_state() {
-        ShownState::Pending => pending(view, runner, hosts, kept, now),
-        ShownState::Terminated | ShownState::Failed => ended(runner),
+        ShownState::Pending => pending_summary(view, runner, hosts, reservations, now),
+        ShownState::Terminated | ShownState::Failed => ended_summary(runner),
         ShownState::Lost => format!("its host {} does not report on it", host_name(view, runner)),
         ShownState::Stopping => format!("it is being stopped on host {}", host_name(view, runner)),
         ShownState::Starting | ShownState::Running | ShownState::Paused => {
             let epoch = runner.epoch.map(|epoch| epoch.to_string()).unwrap_or_default();
             let host = host_name(view, runner);
-            let again = restarted(runner);
-            format!("it is {} on host {host} since placement {epoch}{again}", runner.state.as_str())
+            let restarts = restart_note(runner);
+            format!("it is {} on host {host} since placement {epoch}{restarts}", runner.state.as_str())
         }
     }
 }
 
-fn ended(runner: &RunnerRecord) -> String {
+fn ended_summary(runner: &RunnerRecord) -> String {
     let reason = if runner.reason.is_empty() { "no reason given" } else { &runner.reason };
     let mut text = format!("it has ended ({}): {reason}", runner.state.as_str());
     if let Some(exit) = runner.exit.as_ref().filter(|exit| !exit.detail.is_empty()) {
@@ -201,14 +210,14 @@ fn ended(runner: &RunnerRecord) -> String {
         ));
     }
     if runner.restart_wanted {
-        let left = runner.exit.as_ref().map(|exit| exit.leftovers.join(", ")).unwrap_or_default();
-        text.push_str(&format!("; it is started again when nothing of its last start is left: {left}"));
+        let processes = runner.exit.as_ref().map(|exit| exit.leftovers.join(", ")).unwrap_or_default();
+        text.push_str(&format!("; it is started again when nothing of its last start is left: {processes}"));
     }
     text
 }
 
-/// `restart 2 of 3`, `restart 7`; none if it was not restarted recently.
-fn count(runner: &RunnerRecord) -> Option<String> {
+/// Text such as `restart 2 of 3` or `restart 7`. Returns `None` if the runner was not restarted recently.
+fn restart_count(runner: &RunnerRecord) -> Option<String> {
     match runner.restarts_in_a_row() {
         (0, _) => None,
         (count, Some(limit)) => Some(format!("restart {count} of {limit}")),
@@ -216,19 +225,21 @@ fn count(runner: &RunnerRecord) -> Option<String> {
     }
 }
 
-/// What has restarted it recently.
-fn restarted(runner: &RunnerRecord) -> String {
-    let (Some(retry), Some(count)) = (&runner.retry, count(runner)) else { return String::new() };
+/// A clause about the runner's recent restarts, to append to its summary. Empty if there were none.
+fn restart_note(runner: &RunnerRecord) -> String {
+    let (Some(retry), Some(count)) = (&runner.retry, restart_count(runner)) else {
+        return String::new();
+    };
     let how = retry.last.as_ref().map(|last| last.exit.words()).unwrap_or_default();
     let by = if retry.setbacks > 0 { "" } else { " by its policy" };
     format!("; {count}{by}, the start before {how}")
 }
 
-/// Why a runner waits for its next start, and how long.
-fn backs_off(runner: &RunnerRecord, now: Millis) -> Option<String> {
+/// If the runner is waiting before a restart, says why and for how long.
+fn backoff_summary(runner: &RunnerRecord, now: Millis) -> Option<String> {
     let until = runner.backs_off(now)?;
     let retry = runner.retry.as_ref()?;
-    let count = count(runner).unwrap_or_else(|| "the next start".into());
+    let count = restart_count(runner).unwrap_or_else(|| "the next start".into());
     let how = retry.last.as_ref().map(|last| last.exit.words()).unwrap_or_default();
     let seconds = until.since(now).div_ceil(1000);
     Some(format!(
@@ -242,33 +253,36 @@ fn host_name(view: &View<'_>, runner: &RunnerRecord) -> String {
     host.map_or_else(|| "that is gone".into(), |host| host.name.to_string())
 }
 
-/// Hosts named in a sentence; more would not be read.
-const NAMED_MAX: usize = 5;
+/// The most hosts that one sentence names.
+const NAMED_HOSTS_MAX: usize = 5;
 
-/// P30: the hosts that have not listed their runners since a recovery, and what to do about them; none when all have.
+/// Names the hosts that have not reported their runners since a restore or recovery, and says what to do about them. Older runners may
+/// still be running there, so they cannot be placed yet (rule P30 in docs/protocol.md). Returns `None` if all hosts have reported. A
+/// *forgotten* host is one that joined after the restored backup was taken.
 #[must_use]
+// RENAME: describe_awaited_hosts
 pub fn awaited(state: &State) -> Option<String> {
     let hosts = state.unlisted_hosts().filter_map(|id| state.host(id));
     let (forgotten, known): (Vec<_>, Vec<_>) = hosts.partition(|host| state.is_forgotten(host));
     let all = forgotten.iter().chain(&known);
-    let names: Vec<_> = all.take(NAMED_MAX).map(|host| host.name.as_str()).collect();
+    let names: Vec<_> = all.take(NAMED_HOSTS_MAX).map(|host| host.name.as_str()).collect();
     if names.is_empty() {
         return None;
     }
-    let more = if forgotten.len() + known.len() > NAMED_MAX { ", …" } else { "" };
-    let again = if forgotten.is_empty() {
+    let more = if forgotten.len() + known.len() > NAMED_HOSTS_MAX { ", …" } else { "" };
+    let rejoin_hint = if forgotten.is_empty() {
         ""
     } else {
         "; a forgotten host joined after the state that was restored: `stratavore-agent join --again` there, with a new token"
     };
     Some(format!(
-        "{}{more} (bring them back, or declare them dead with `stratavore hosts declare-dead HOST`{again})",
+        "{}{more} (bring them back, or declare them dead with `stratavore hosts declare-dead HOST`{rejoin_hint})",
         names.join(", ")
     ))
 }
 
-/// P30: why a runner from before a recovery waits although there is capacity.
-fn expected(view: &View<'_>, runner: &RunnerRecord) -> &'static str {
+/// A clause that explains why a runner from before a restore or recovery may wait although there is capacity. Empty for other runners.
+fn recovery_note(view: &View<'_>, runner: &RunnerRecord) -> &'static str {
     if view.state.may_have_forgotten() && view.state.is_from_before(runner) {
         "; runners from before a recovery wait a few seconds after an election, in case hosts connect that joined after \
          the restored state"
@@ -277,24 +291,24 @@ fn expected(view: &View<'_>, runner: &RunnerRecord) -> &'static str {
     }
 }
 
-fn pending(
+fn pending_summary(
     view: &View<'_>,
     runner: &RunnerRecord,
     hosts: &[HostVerdict],
-    kept: &Reservations,
+    reservations: &Reservations,
     now: Millis,
 ) -> String {
     let project = &runner.project;
-    // A runner that fits no host has lent its quota place, and a free place would not help it.
+    // A runner that fits no host may have had to give its admission to another runner. The quota is then not what blocks it.
     let nowhere =
         !hosts.is_empty() && fits_nowhere(view.hosts.iter().map(|(host, _)| *host), &Need::of(runner));
     if !runner.admitted && !nowhere && !quota::never_fits(view.state, runner) {
         return format!("quota_reached: {}", quota::no_place(view.state, project));
     }
-    if let Some(why) = backs_off(runner, now) {
+    if let Some(why) = backoff_summary(runner, now) {
         return why;
     }
-    if let Some(why) = crate::quota::why(view, runner, now).filter(|_| !nowhere) {
+    if let Some(why) = crate::quota::why_waiting(view, runner, now).filter(|_| !nowhere) {
         return why;
     }
     if view.state.may_live_unlisted(runner) {
@@ -328,44 +342,46 @@ fn pending(
                 .filter_map(|id| view.state.runner(id))
                 .any(|other| other.batch().is_some() && other.batch() != runner.batch())
         };
-        return batch::why(view, runner).unwrap_or_else(|| {
-            let kept = if is_behind_batch() {
+        return batch::why_waiting(view, runner).unwrap_or_else(|| {
+            let caveat = if is_behind_batch() {
                 ", unless their room is kept for a batch that has waited long"
             } else if !shared.is_empty() {
                 ", unless the shared resources are kept for a runner that has waited long"
             } else {
                 ""
             };
-            format!("{feasible} of {} hosts will do{kept}{}", hosts.len(), expected(view, runner))
+            format!("{feasible} of {} hosts will do{caveat}{}", hosts.len(), recovery_note(view, runner))
         });
     }
     let full = |(host, load): &(&HostRecord, HostLoad)| {
         misfits(host, load, &need).into_iter().all(stratavore_model::Misfit::is_resource)
     };
     let full = view.hosts.iter().filter(|host| full(host)).count();
-    // A runner that requires a group fits no empty host either.
+    // A runner that requires the presence of a group fits no empty host, so for it `nowhere` says nothing about the hosts' size.
     if full > 0 && nowhere && need.constraints.require.iter().all(|condition| condition.group().is_none()) {
         "no_capacity: no host is large enough, even when empty; launch it with less, or add a larger host"
             .into()
     } else if full > 0 {
-        let kept = kept_room(view, runner, kept);
-        format!("no_capacity: {full} of {} hosts would do and are full{kept}", hosts.len())
+        let note = reservation_note(view, runner, reservations);
+        format!("no_capacity: {full} of {} hosts would do and are full{note}", hosts.len())
     } else {
         format!("no_host: none of {} hosts will do", hosts.len())
     }
 }
 
-/// How reservations for large, long-waiting runners affect this one.
-fn kept_room(view: &View<'_>, runner: &RunnerRecord, kept: &Reservations) -> String {
-    let own = kept.iter().find(|(id, _)| *id == runner.id).and_then(|(_, host)| view.state.host(*host));
+/// A clause that says how reservations affect this runner. Empty if they do not.
+fn reservation_note(view: &View<'_>, runner: &RunnerRecord, reservations: &Reservations) -> String {
+    let own =
+        reservations.iter().find(|(id, _)| *id == runner.id).and_then(|(_, host)| view.state.host(*host));
     if let Some(host) = own {
         return format!(
             "; it is large and has waited long, so capacity that becomes free on {} is reserved for it",
             host.name
         );
     }
-    let keeper = view.hosts.iter().find_map(|(host, load)| keeper(view, host, load, runner, kept));
-    keeper.map_or_else(String::new, |keeper| {
-        format!(", or keep their room for {}, which is larger and has waited long", keeper.name)
+    let holder =
+        view.hosts.iter().find_map(|(host, load)| reservation_holder(view, host, load, runner, reservations));
+    holder.map_or_else(String::new, |holder| {
+        format!(", or keep their room for {}, which is larger and has waited long", holder.name)
     })
 }

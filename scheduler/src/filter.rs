@@ -1,18 +1,19 @@
-//! Which hosts are feasible: counts failures of the model's predicates and describes them.
+//! Counts and describes the reasons why hosts cannot take a runner. The `model` crate does the checks: a `Need` is what a runner requires
+//! of a host, and a `Misfit` is one failed check.
 
 use stratavore_model::constraints::{Condition, Shortage, shortages};
 use stratavore_model::{HostLoad, HostRecord, Misfit, Need, misfit, session};
 
 use crate::view::View;
 
-/// How many hosts fail a predicate first.
+/// A misfit, and the number of hosts for which it is the first failed check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Reason {
     pub misfit: Misfit,
     pub hosts: u32,
 }
 
-/// Why no host of the view is feasible, most frequent reason first. Loads are those at the time of the call.
+/// Why no host of the view can take a runner with this need, most frequent reason first. `loads` has the current load of each host.
 pub(crate) fn reasons(view: &View<'_>, loads: &[HostLoad], need: &Need<'_>) -> Vec<Reason> {
     let mut counts = Misfit::ALL.map(|misfit| Reason { misfit, hosts: 0 });
     for ((host, _), load) in view.hosts.iter().zip(loads) {
@@ -25,7 +26,7 @@ pub(crate) fn reasons(view: &View<'_>, loads: &[HostLoad], need: &Need<'_>) -> V
     reasons
 }
 
-/// A misfit of one host in words.
+/// Describes why a host cannot take a runner. The text continues a sentence whose subject is the host.
 #[must_use]
 pub fn describe(misfit: Misfit, host: &HostRecord, load: &HostLoad, need: &Need<'_>) -> String {
     match misfit {
@@ -44,10 +45,10 @@ pub fn describe(misfit: Misfit, host: &HostRecord, load: &HostLoad, need: &Need<
         Misfit::AntiAffinity => {
             let mut all = unmet(host, load, need, |condition, wanted| condition.group().is_some() && !wanted);
             let own = need.constraints.group.iter().filter(|own| load.forbids(own));
-            let unsaid = own.filter(|own| {
+            let unreported = own.filter(|own| {
                 !need.constraints.forbid.iter().any(|one| one.group() == Some(*own) && load.members(own) > 0)
             });
-            all.extend(unsaid.map(|own| format!("has a runner that forbids group {}", own.as_str())));
+            all.extend(unreported.map(|own| format!("has a runner that forbids group {}", own.as_str())));
             all.join("; ")
         }
         Misfit::Affinity => {
@@ -68,12 +69,12 @@ pub fn describe(misfit: Misfit, host: &HostRecord, load: &HostLoad, need: &Need<
         }
         Misfit::Cpu => {
             let free = host.cpu_milli.saturating_sub(load.cpu_milli);
-            let [free, all, needed] = [free, host.cpu_milli, need.cpu_milli].map(cores);
+            let [free, all, needed] = [free, host.cpu_milli, need.cpu_milli].map(format_cores);
             format!("has {free} of {all} cpu cores free, {needed} needed")
         }
         Misfit::Memory => {
             let free = host.memory_bytes.saturating_sub(load.memory_bytes);
-            let [free, all, needed] = [free, host.memory_bytes, need.memory_bytes].map(size);
+            let [free, all, needed] = [free, host.memory_bytes, need.memory_bytes].map(format_bytes);
             format!("has {free} of {all} of memory free, {needed} needed")
         }
         Misfit::Pressure => "is short of memory, and takes nothing new until that has passed".into(),
@@ -93,7 +94,7 @@ pub(crate) fn shortage(Shortage { name, needed, free, all }: Shortage<'_>) -> St
     if all == 0 { format!("no {name}") } else { format!("{free} of {all} {name} free, {needed} needed") }
 }
 
-/// The command-line option for a requirement.
+/// The launch option for a condition that must hold (`wanted`) or must not hold.
 pub(crate) const fn flag(wanted: bool) -> &'static str {
     if wanted { "--require" } else { "--forbid" }
 }
@@ -102,16 +103,19 @@ fn unmet(
     host: &HostRecord,
     load: &HostLoad,
     need: &Need<'_>,
-    meant: impl Fn(&Condition, bool) -> bool,
+    is_selected: impl Fn(&Condition, bool) -> bool,
 ) -> Vec<String> {
-    let unmet = need.constraints.unmet(host, load).filter(|(condition, wanted)| meant(condition, *wanted));
+    let unmet =
+        need.constraints.unmet(host, load).filter(|(condition, wanted)| is_selected(condition, *wanted));
     unmet
-        .map(|(condition, wanted)| format!("fails {} {condition}{}", flag(wanted), found(condition, host)))
+        .map(|(condition, wanted)| {
+            format!("fails {} {condition}{}", flag(wanted), program_note(condition, host))
+        })
         .collect()
 }
 
-/// What the host has instead.
-fn found(condition: &Condition, host: &HostRecord) -> String {
+/// For a condition on a program, a note on which version the host has. Empty for other conditions.
+fn program_note(condition: &Condition, host: &HostRecord) -> String {
     let Condition::Program(name, _) = condition else { return String::new() };
     match host.version_of(name) {
         Some(version) => format!(" (it has {version})"),
@@ -120,11 +124,11 @@ fn found(condition: &Condition, host: &HostRecord) -> String {
     }
 }
 
-pub(crate) fn cores(milli: u64) -> String {
+pub(crate) fn format_cores(milli: u64) -> String {
     decimal(milli, 1000, 3)
 }
 
-pub(crate) fn size(bytes: u64) -> String {
+pub(crate) fn format_bytes(bytes: u64) -> String {
     let units = [(1 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
     let (unit, name) = units.into_iter().find(|(unit, _)| bytes >= *unit).unwrap_or((1, "B"));
     format!("{} {name}", decimal(bytes, unit, 2))

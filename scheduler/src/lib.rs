@@ -1,12 +1,12 @@
-//! Where pending runners go, as a pure function of replicated state.
+//! Decides which host each pending runner goes to, as a pure function of the replicated state.
 //!
 //! ```text
-//! View::of(State) ──> queue: who is next ──> filter: which hosts will do ──> candidates: which is best ──> Plan
-//!                                                └──────────── the same predicates ─────────────────────> Explanation
+//! View::of(State) ──> queue: who is next ──> filter: which hosts fit ──> candidates: which is best ──> Plan
+//!                                                └──────────── the same checks ─────────────────────> Explanation
 //! ```
 //!
-//! The plan is a proposal: apply checks every predicate again against the newest state. Deliberately absent: clocks, randomness, I/O and
-//! hash maps; the same view and time give the same plan.
+//! A plan is only a proposal: every check is repeated against the newest state when its log entry is applied. This crate uses no clocks,
+//! randomness, I/O or hash maps, so the same view and time always give the same plan.
 
 mod advice;
 mod batch;

@@ -1,8 +1,9 @@
-//! Preemption: parks sessions to make room for a runner that fits nowhere. The model decides which sessions may be parked ([`Victim`]);
-//! this module chooses among them.
+//! Preemption: chooses sessions to stop so that a runner that fits no host can start. A stopped session is *parked*: it keeps its
+//! conversation and continues later. The `model` crate decides which sessions may be parked ([`Victim`]). A session is *busy* while it
+//! works on a message (a turn), and *blocked* while it waits for a spending budget.
 //!
-//! The victims of one runner are parked together, when all of them are between turns, and their host is nominated for the runner. From
-//! then on its capacity there counts as taken; otherwise the first victim to leave would get its own slot back.
+//! The victims of one runner are parked together, when none of them is busy. The runner then becomes a *nominee* for their host, and the
+//! capacity that it needs there counts as taken. Otherwise the first victim to stop would get its own slot back.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +22,7 @@ use crate::queue::Queue;
 use crate::view::View;
 
 /// How many queued runners are examined, in queue order.
-const LOOKED_AT: usize = 1000;
+const RUNNERS_EXAMINED_MAX: usize = 1000;
 /// How many candidates per host are tried when looking for a single victim instead of several.
 const SINGLES_TRIED: usize = 32;
 
@@ -30,13 +31,14 @@ const SINGLES_TRIED: usize = 32;
 pub struct Victims<'a> {
     pub host: &'a HostRecord,
     pub runners: Vec<&'a RunnerRecord>,
-    /// All of them can be parked now; else one is within a turn.
+    /// Whether all of them can be parked now. If not, at least one is busy.
     pub ready: bool,
 }
 
 impl Victims<'_> {
-    /// `web-1, web-2 on host-0`.
+    /// The victims and their host as text, such as `web-1, web-2 on host-0`.
     #[must_use]
+    // RENAME: describe
     pub fn words(&self) -> String {
         let mut names: Vec<_> = self.runners.iter().map(|runner| runner.name.as_str()).collect();
         names.sort_unstable();
@@ -57,75 +59,86 @@ pub fn preemptions(view: &View<'_>, now: Millis) -> Vec<Preempt> {
         return Vec::new();
     };
     let mut queue = Queue::of(view.state, now);
-    let queue = std::iter::from_fn(|| queue.next().inspect(|next| queue.done(next, false)));
-    let waiting = queue.take(LOOKED_AT).map(|next| next.runner);
+    let queue = std::iter::from_fn(|| queue.next().inspect(|next| queue.advance(next, false)));
+    let waiting = queue.take(RUNNERS_EXAMINED_MAX).map(|next| next.runner);
     let waiting: Vec<_> =
         waiting.filter(|runner| runner.spec.priority > lowest && may_preempt(view, runner, now)).collect();
     if waiting.is_empty() {
         return Vec::new();
     }
-    let (plan, mut rooms) = (plan(view, now), rooms(view, candidates));
-    // Free capacity is used first.
+    let (plan, mut hosts) = (plan(view, now), projected_hosts(view, candidates));
+    // Nothing is preempted until all runners that fit into free capacity are placed.
     if plan.more {
         return Vec::new();
     }
     let (mut placed, mut limits) = (BTreeSet::new(), Limits::of(view));
     for (runner, host) in plan.assign {
-        if let Some((room, runner)) = rooms.get_mut(&host).zip(view.state.runner(runner)) {
-            room.give(runner);
+        if let Some((projected, runner)) = hosts.get_mut(&host).zip(view.state.runner(runner)) {
+            projected.add_runner(runner);
             limits.take(runner);
             placed.insert(runner.id);
         }
     }
     for (runner, host) in plan.kept {
-        rooms.entry(host).and_modify(|room| room.kept_for.push(runner));
+        hosts.entry(host).and_modify(|projected| projected.reserved_for.push(runner));
     }
-    let (mut found, mut hopeless) = (Vec::new(), None::<&RunnerRecord>);
+    let (mut found, mut last_failed) = (Vec::new(), None::<&RunnerRecord>);
     for runner in waiting.into_iter().filter(|runner| !placed.contains(&runner.id)) {
         let need = Need::of(runner);
         if !limits.allow(runner)
-            || hopeless.is_some_and(|other| other.spec == runner.spec && other.pinned == runner.pinned)
+            || last_failed.is_some_and(|other| other.spec == runner.spec && other.pinned == runner.pinned)
         {
             continue;
         }
-        let is_open = |room: &ProjectedHost<'_>| room.kept_for.iter().all(|other| *other == runner.id);
-        if let Some(room) = rooms.values_mut().find(|room| is_open(room) && room.will_fit(&need)) {
-            room.give(runner);
+        let is_unreserved =
+            |projected: &ProjectedHost<'_>| projected.reserved_for.iter().all(|other| *other == runner.id);
+        if let Some(projected) =
+            hosts.values_mut().find(|projected| is_unreserved(projected) && projected.will_fit(&need))
+        {
+            projected.add_runner(runner);
             limits.take(runner);
             continue;
         }
-        let best = best(rooms.values().filter(|room| is_open(room)), &need, runner.spec.priority, true);
-        let Some((room, best)) = best.and_then(|best| Some((rooms.get_mut(&best.host.id)?, best))) else {
-            hopeless = Some(runner);
+        let best = best(
+            hosts.values().filter(|projected| is_unreserved(projected)),
+            &need,
+            runner.spec.priority,
+            true,
+        );
+        let Some((projected, best)) = best.and_then(|best| Some((hosts.get_mut(&best.host.id)?, best)))
+        else {
+            last_failed = Some(runner);
             continue;
         };
         let victims: Vec<_> = best.runners.iter().map(|victim| victim.id).collect();
-        room.candidates.retain(|(other, _)| !victims.contains(&other.id));
-        room.give(runner);
+        projected.candidates.retain(|(other, _)| !victims.contains(&other.id));
+        projected.add_runner(runner);
         limits.take(runner);
         found.push(Preempt { runner: runner.id, host: best.host.id, victims });
     }
     found
 }
 
-/// The sessions that would be parked for a runner of this need and priority. None if that would not help, or if it fits anyway, now or
-/// once the stopping runners have left.
+/// The sessions that would be parked for a runner of this need and priority. Returns `None` if parking would not help, or if the runner
+/// fits anyway, now or once the stopping runners have ended.
 #[must_use]
 pub fn victims_for<'a>(view: &View<'a>, need: &Need<'_>, priority: i32, now: Millis) -> Option<Victims<'a>> {
     let candidates = Some(candidates(view.state, now)).filter(|all| !all.is_empty())?;
-    let rooms = rooms(view, candidates);
-    if rooms.values().any(|room| room.will_fit(need)) {
+    let hosts = projected_hosts(view, candidates);
+    if hosts.values().any(|projected| projected.will_fit(need)) {
         return None;
     }
-    best(rooms.values(), need, priority, true).or_else(|| best(rooms.values(), need, priority, false))
+    best(hosts.values(), need, priority, true).or_else(|| best(hosts.values(), need, priority, false))
 }
 
-/// A batch would need victims on several hosts at one moment.
+/// Whether sessions may be parked for this runner. It must count toward its project's quota and wait only for a host. Runners that must
+/// start together are excluded, because they would need victims on several hosts at once.
 fn may_preempt(view: &View<'_>, runner: &RunnerRecord, now: Millis) -> bool {
     runner.admitted && runner.batch().is_none() && view.may_start(runner, now)
 }
 
-/// Limits that hold a runner back on every host: quotas and shared resources. No session is parked for those.
+/// The limits that block a runner on every host: quotas, and resources that the whole cluster shares. No session is parked because of
+/// these.
 struct Limits<'a> {
     state: &'a State,
     quotas: Usage<'a>,
@@ -137,7 +150,7 @@ impl<'a> Limits<'a> {
         Self { state, quotas: Usage::of(state), shared: state.shared_in_use().clone() }
     }
 
-    /// With the nominees counted.
+    /// The current limits, with the nominees counted as placed.
     fn of(view: &View<'a>) -> Self {
         let mut limits = Self::new(view.state);
         for runner in view.state.nominated().filter(|runner| view.nominees.has(runner)) {
@@ -160,7 +173,7 @@ impl<'a> Limits<'a> {
 
 type Candidate<'a> = (&'a RunnerRecord, Victim);
 
-/// Each host's candidates in preemption order: those waiting for a budget, then the lowest priority, then the youngest.
+/// The sessions that may be parked on each host, in preemption order: blocked ones first, then by lowest priority, then the youngest.
 fn candidates(state: &State, now: Millis) -> BTreeMap<HostId, Vec<Candidate<'_>>> {
     let mut all: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for runner in state.sessions().filter_map(|session| session.owner(state)) {
@@ -169,7 +182,7 @@ fn candidates(state: &State, now: Millis) -> BTreeMap<HostId, Vec<Candidate<'_>>
         }
     }
     for candidates in all.values_mut() {
-        candidates.sort_by_key(|it| (!is_blocked(it), it.0.spec.priority, Reverse(age(it.0))));
+        candidates.sort_by_key(|it| (!is_blocked(it), it.0.spec.priority, Reverse(creation_order(it.0))));
     }
     all
 }
@@ -178,96 +191,103 @@ const fn is_blocked((_, victim): &Candidate<'_>) -> bool {
     matches!(victim, Victim::Blocked(_))
 }
 
-/// Greater for younger runners.
-const fn age(runner: &RunnerRecord) -> (Millis, u32) {
+/// A sort key that is greater for runners that were created later.
+const fn creation_order(runner: &RunnerRecord) -> (Millis, u32) {
     (runner.created_at, runner.ordinal)
 }
 
-fn is_leaving(runner: &RunnerRecord) -> bool {
+fn is_stopping(runner: &RunnerRecord) -> bool {
     runner.shown_state() == ShownState::Stopping
 }
 
-fn with<'a>(load: &HostLoad, runners: impl IntoIterator<Item = &'a RunnerRecord>) -> HostLoad {
+fn load_with<'a>(load: &HostLoad, runners: impl IntoIterator<Item = &'a RunnerRecord>) -> HostLoad {
     runners.into_iter().fold(load.clone(), |load, runner| load.with(&Need::of(runner)))
 }
 
 /// A host as it will be once its stopping runners have left.
 struct ProjectedHost<'a> {
     host: &'a HostRecord,
-    /// The load of the runners that stay in any case.
+    /// The load of the runners that are neither stopping nor candidates, including the nominees.
     fixed: HostLoad,
     candidates: Vec<Candidate<'a>>,
-    /// Large runners that have waited long: no other runner may use the capacity freed for them.
-    kept_for: Vec<RunnerId>,
+    /// Large runners that have waited long and have reserved this host. No other runner may use capacity that is freed on it.
+    reserved_for: Vec<RunnerId>,
 }
 
-fn rooms<'a>(
+fn projected_hosts<'a>(
     view: &View<'a>,
     mut candidates: BTreeMap<HostId, Vec<Candidate<'a>>>,
 ) -> BTreeMap<HostId, ProjectedHost<'a>> {
-    let mut rooms = BTreeMap::new();
+    let mut hosts = BTreeMap::new();
     for host in view.state.placeable().map(|(host, _)| host) {
         let candidates = candidates.remove(&host.id).unwrap_or_default();
         let ids: BTreeSet<_> = candidates.iter().map(|(runner, _)| runner.id).collect();
-        let stays = view.state.runners_on(host.id).filter(|it| !is_leaving(it) && !ids.contains(&it.id));
-        let fixed = with(&HostLoad::default(), stays.chain(view.nominees.on(view.state, host.id)));
-        rooms.insert(host.id, ProjectedHost { host, fixed, candidates, kept_for: Vec::new() });
+        let stays = view.state.runners_on(host.id).filter(|it| !is_stopping(it) && !ids.contains(&it.id));
+        let fixed = load_with(&HostLoad::default(), stays.chain(view.nominees.on(view.state, host.id)));
+        hosts.insert(host.id, ProjectedHost { host, fixed, candidates, reserved_for: Vec::new() });
     }
-    rooms
+    hosts
 }
 
-/// The fewest victims that lose work, then the lowest priority, the fewest in all, the youngest.
+/// Chooses the host whose victims cost least. In order, it prefers the fewest victims that are not blocked, the lowest priority among
+/// those, the fewest victims in total, and the youngest. With `ready`, busy sessions are not considered.
 fn best<'r, 'a: 'r>(
-    rooms: impl Iterator<Item = &'r ProjectedHost<'a>>,
+    hosts: impl Iterator<Item = &'r ProjectedHost<'a>>,
     need: &Need<'_>,
     priority: i32,
     ready: bool,
 ) -> Option<Victims<'a>> {
-    let choices = rooms.filter_map(|room| Some((room.host, room.victims(need, priority, ready)?)));
+    let choices =
+        hosts.filter_map(|projected| Some((projected.host, projected.victims(need, priority, ready)?)));
     let (host, victims) = choices.min_by_key(|(_, victims)| {
         let working = victims.iter().filter(|it| !is_blocked(it)).map(|(runner, _)| runner.spec.priority);
-        let oldest = victims.iter().map(|(runner, _)| age(runner)).min();
+        let oldest = victims.iter().map(|(runner, _)| creation_order(runner)).min();
         (working.clone().count(), working.max(), victims.len(), Reverse(oldest))
     })?;
     Some(Victims { host, runners: victims.into_iter().map(|(runner, _)| runner).collect(), ready })
 }
 
 impl<'a> ProjectedHost<'a> {
-    fn give(&mut self, runner: &RunnerRecord) {
-        self.fixed = with(&self.fixed, [runner]);
+    fn add_runner(&mut self, runner: &RunnerRecord) {
+        self.fixed = load_with(&self.fixed, [runner]);
     }
 
+    /// Whether the need fits without parking any session.
     fn will_fit(&self, need: &Need<'_>) -> bool {
-        misfit(self.host, &with(&self.fixed, self.candidates.iter().map(|it| it.0)), need).is_none()
+        misfit(self.host, &load_with(&self.fixed, self.candidates.iter().map(|it| it.0)), need).is_none()
     }
 
+    /// The sessions to park on this host. If several that are not blocked would be needed, this looks for a single one that is enough.
     fn victims(&self, need: &Need<'_>, priority: i32, ready: bool) -> Option<Vec<Candidate<'a>>> {
         let yields = |(runner, victim): &Candidate<'_>| {
             victim.yields_to(runner, priority) && !(ready && *victim == Victim::Busy)
         };
-        let victims = self.needed_of(need, yields).filter(|victims| !victims.is_empty())?;
+        let victims = self.minimal_victims(need, yields).filter(|victims| !victims.is_empty())?;
         if victims.iter().filter(|it| !is_blocked(it)).count() <= 1 {
             return Some(victims);
         }
         let mut singles =
             self.candidates.iter().filter(|it| yields(it) && !is_blocked(it)).take(SINGLES_TRIED);
-        let single = singles.find_map(|one| self.needed_of(need, |it| is_blocked(it) || it.0.id == one.0.id));
+        let single =
+            singles.find_map(|one| self.minimal_victims(need, |it| is_blocked(it) || it.0.id == one.0.id));
         Some(single.unwrap_or(victims))
     }
 
-    /// Removes all candidates that `may_go`, then puts back each one that leaves enough capacity, in reverse preemption order.
-    fn needed_of(
+    /// Removes all eligible candidates from the host. Then puts them back in reverse preemption order, except those that would keep the
+    /// need from fitting, which are returned. Returns `None` if removing them all is not enough.
+    fn minimal_victims(
         &self,
         need: &Need<'_>,
-        may_go: impl Fn(&Candidate<'a>) -> bool,
+        is_eligible: impl Fn(&Candidate<'a>) -> bool,
     ) -> Option<Vec<Candidate<'a>>> {
-        let mut load = with(&self.fixed, self.candidates.iter().filter(|it| !may_go(it)).map(|it| it.0));
+        let mut load =
+            load_with(&self.fixed, self.candidates.iter().filter(|it| !is_eligible(it)).map(|it| it.0));
         if misfit(self.host, &load, need).is_some() {
             return None;
         }
         let mut victims = Vec::new();
-        for candidate in self.candidates.iter().rev().filter(|it| may_go(it)) {
-            let spared = with(&load, [candidate.0]);
+        for candidate in self.candidates.iter().rev().filter(|it| is_eligible(it)) {
+            let spared = load_with(&load, [candidate.0]);
             if misfit(self.host, &spared, need).is_none() {
                 load = spared;
             } else {
@@ -278,7 +298,7 @@ impl<'a> ProjectedHost<'a> {
     }
 }
 
-/// Waiting runners whose nomination holds: they fit their host once its stopping runners have left.
+/// The valid nominees by host: those that fit their host once its stopping runners have ended.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Nominees(BTreeMap<HostId, Vec<RunnerId>>);
 
@@ -295,8 +315,8 @@ impl Nominees {
         let mut limits = Limits::new(state);
         for runner in nominated {
             let Some(host) = runner.marks.nominated.and_then(|id| state.host(id)) else { continue };
-            let stays = state.runners_on(host.id).filter(|other| !is_leaving(other));
-            let load = with(&HostLoad::default(), stays.chain(nominees.on(state, host.id)));
+            let stays = state.runners_on(host.id).filter(|other| !is_stopping(other));
+            let load = load_with(&HostLoad::default(), stays.chain(nominees.on(state, host.id)));
             if limits.allow(runner) && misfit(host, &load, &Need::of(runner)).is_none() {
                 limits.take(runner);
                 nominees.0.entry(host.id).or_default().push(runner.id);
@@ -309,12 +329,12 @@ impl Nominees {
         runner.marks.nominated.and_then(|host| self.0.get(&host)).is_some_and(|all| all.contains(&runner.id))
     }
 
-    /// A host's load as other runners see it.
+    /// A host's load including its nominees, which is the load that other runners see.
     pub(crate) fn load(&self, state: &State, host: HostId) -> HostLoad {
         self.on(state, host).fold(state.host_load(host), |load, runner| load.with(&Need::of(runner)))
     }
 
-    /// The nominees whose capacity has become free.
+    /// The nominees that fit their host now.
     pub(crate) fn placements(&self, state: &State) -> Vec<(RunnerId, HostId)> {
         let mut placements = Vec::new();
         for host in self.0.keys().filter_map(|id| state.host(*id)) {
@@ -323,7 +343,7 @@ impl Nominees {
                 if misfit(host, &load, &Need::of(runner)).is_none() {
                     placements.push((runner.id, host.id));
                 }
-                load = with(&load, [runner]);
+                load = load_with(&load, [runner]);
             }
         }
         placements.truncate(PLACEMENTS_MAX);
@@ -335,8 +355,9 @@ impl Nominees {
     }
 }
 
-/// The summary of an explanation, extended by which sessions are parked for which runner.
-pub(crate) fn explained(view: &View<'_>, runner: &RunnerRecord, summary: String, now: Millis) -> String {
+/// Extends the summary of `stratavore explain` with what preemption means for this runner: why it is parked, or which sessions are parked
+/// for it.
+pub(crate) fn extend_summary(view: &View<'_>, runner: &RunnerRecord, summary: String, now: Millis) -> String {
     let (state, why) = (view.state, parking::why(view.state, runner));
     if runner.state != RunnerState::Pending {
         return why.map_or_else(|| summary.clone(), |why| format!("{summary}, to be parked: {why}"));
@@ -352,22 +373,24 @@ pub(crate) fn explained(view: &View<'_>, runner: &RunnerRecord, summary: String,
             Victims { host, runners: state.runners_on(host.id).filter(is_for_it).collect(), ready: true };
         match victims.runners.len() {
             0 => format!("preempting: room was made for it on {}", host.name),
-            _ => format!("preempting: {} being parked for it", is_or_are(&victims)),
+            _ => format!("preempting: {} being parked for it", victims_with_verb(&victims)),
         }
     } else {
         let victims = (may_preempt(view, runner, now) && Limits::of(view).allow(runner))
             .then(|| victims_for(view, &Need::of(runner), runner.spec.priority, now));
         match victims.flatten() {
             Some(victims) if victims.ready => {
-                format!("{summary}; {} to be parked for it", is_or_are(&victims))
+                format!("{summary}; {} to be parked for it", victims_with_verb(&victims))
             }
-            Some(victims) => format!("{summary}; {} to be parked for it between turns", is_or_are(&victims)),
+            Some(victims) => {
+                format!("{summary}; {} to be parked for it between turns", victims_with_verb(&victims))
+            }
             None => summary,
         }
     };
     why.map_or_else(|| rest.clone(), |why| format!("parked: {why}; {rest}"))
 }
 
-fn is_or_are(victims: &Victims<'_>) -> String {
+fn victims_with_verb(victims: &Victims<'_>) -> String {
     format!("{} {}", victims.words(), if victims.runners.len() == 1 { "is" } else { "are" })
 }

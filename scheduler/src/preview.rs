@@ -1,4 +1,4 @@
-//! Previews launches: they are applied to a copy of the state and planned like any others.
+//! Previews launches for `--dry-run`: they are applied to a copy of the state and planned like real ones.
 
 use stratavore_model::command::{Assign, Placement};
 use stratavore_model::{
@@ -8,7 +8,7 @@ use stratavore_model::{
 use crate::plan::{ENTRIES_MAX, plan_entries};
 use crate::view::View;
 
-/// The caller's private copy of the state.
+/// A copy of the state on which commands and placements are tried out.
 #[derive(Debug)]
 pub struct Preview {
     pub state: State,
@@ -17,16 +17,17 @@ pub struct Preview {
 }
 
 impl Preview {
-    /// `index` comes after everything that the state has applied.
+    /// `index` is the log index after which the preview's entries are numbered. It must not be below the last index applied to `state`.
     #[must_use]
     pub fn new(state: State, index: u64, now: Millis) -> Self {
         Self { now: now.max(state.now()), state, index }
     }
 
-    /// Applies a person's command; returns the runners that it launches.
+    /// Applies a command on behalf of `person`, and returns the runners that it launches.
     ///
     /// # Errors
     /// The refusal that the real command would get.
+    // RENAME: apply_as
     pub fn ask(&mut self, person: &Actor, command: Command) -> Result<Vec<RunnerId>, Rejected> {
         match self.apply(person, command).into_result()? {
             Reply::Launched { runners, .. } => Ok(runners),
@@ -35,17 +36,18 @@ impl Preview {
     }
 
     /// Places runners as the leader would, until all of `runners` are placed or no more can be.
+    // RENAME: place_runners
     pub fn settle(&mut self, runners: &[RunnerId]) {
         let waits = |state: &State, id: &RunnerId| {
             state.runner(*id).is_some_and(|runner| runner.state == RunnerState::Pending)
         };
-        let mut has_moved = true;
-        while has_moved && runners.iter().any(|id| waits(&self.state, id)) {
-            has_moved = false;
+        let mut made_progress = true;
+        while made_progress && runners.iter().any(|id| waits(&self.state, id)) {
+            made_progress = false;
             for entry in plan_entries(&View::of(&self.state), self.now, ENTRIES_MAX).entries() {
                 let placements = entry.iter().map(|&(runner, host)| Placement { runner, host }).collect();
                 let reply = self.apply(&Actor::System, Command::Assign(Assign { placements }));
-                has_moved |= matches!(reply, Reply::Assigned { placed, .. } if !placed.is_empty());
+                made_progress |= matches!(reply, Reply::Assigned { placed, .. } if !placed.is_empty());
             }
         }
     }

@@ -1,5 +1,8 @@
-//! Chooses the next project: a starved one first, else by priority, else by weighted dominant share. The model defines the order within
-//! a project, since quota places are given in that same order.
+//! The order in which pending runners are placed. This module chooses the next project: a starved one first, otherwise the one whose next
+//! runner has the highest priority, otherwise the one with the lowest dominant share. That share is the largest fraction of any one
+//! resource that the project uses, divided by the project's weight.
+//!
+//! The `model` crate defines the order within a project, because it admits runners to the project's quota in the same order.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -9,22 +12,22 @@ use stratavore_model::queue::InOrder;
 use stratavore_model::{HostState, Millis, Need, QueuePlace, REVISED_SINCE, RunnerRecord, State};
 
 use crate::plan::QUOTA_WAITERS_MAX;
-use crate::reservation::STARVATION_MS;
+use crate::reservation::RESERVE_AFTER_MS;
 
-/// A project that has waited this long without a start gets the next one, regardless of priorities and weights.
+/// A project is starved after waiting this long without a start. It then gets the next start, regardless of priorities and weights.
 const STARVED_MS: u64 = 30 * 60_000;
 
-/// The whole farm, in the unit of shares.
-const WHOLE: u128 = 1 << 44;
+/// The fixed-point value of a share of 100 %.
+const FULL_SHARE: u128 = 1 << 44;
 
-/// The pending runners with a quota place, in placement order.
+/// The pending runners that their project's quota has admitted, in placement order.
 pub(crate) struct Queue<'a> {
     state: &'a State,
     now: Millis,
-    /// Slots, milli CPU and bytes of the hosts that are ready.
+    /// The total slots, thousandths of CPU cores and bytes of memory of the ready hosts.
     capacity: [u128; 3],
-    /// Their countable resources, and the shared ones.
-    named: Amounts,
+    /// The totals of the named resources, such as GPUs: those of the ready hosts, and those that the whole cluster shares.
+    named_resources: Amounts,
     projects: Vec<Project<'a>>,
     heap: BinaryHeap<Reverse<QueueKey>>,
 }
@@ -32,28 +35,31 @@ pub(crate) struct Queue<'a> {
 struct Project<'a> {
     /// The runner that represents the project in the heap.
     head: Option<&'a RunnerRecord>,
+    /// The slots, CPU and memory of the project's placed runners, in the units of `Queue::capacity`.
     placed: [u128; 3],
     weight: u32,
+    /// When a runner of the project was last placed.
     served_at: Millis,
-    named: Amounts,
+    named_resources: Amounts,
     rest: InOrder<'a>,
-    /// Counts the runners for which no host was left, by the fingerprint of their need.
-    misses: BTreeMap<u64, usize>,
+    /// How many runners found no host, by the hash of their requirements.
+    infeasible_counts: BTreeMap<u64, usize>,
 }
 
-/// The least is next.
+/// The sort key of a project. The project with the smallest key is next.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct QueueKey {
     starved_ms: Reverse<u64>,
     priority: Reverse<i32>,
     share: u128,
-    /// Under a global quota: a project for which quota was reserved must not lose it on a tie once the other runners have ended.
+    /// The project's waiting time, if it is long and there is a global quota. This breaks ties, so that a project does not lose the quota
+    /// that was reserved for it once the other runners have ended and all shares are equal.
     unserved_ms: Reverse<u64>,
     queued: QueuePlace,
     project: usize,
 }
 
-/// The runner at the head of the queue; hand it back with the outcome.
+/// The runner at the head of the queue. Pass it to [`Queue::advance`] afterwards, or its project yields no more runners.
 pub(crate) struct Next<'a> {
     pub(crate) runner: &'a RunnerRecord,
     project: usize,
@@ -64,26 +70,32 @@ impl<'a> Queue<'a> {
         let projects = state.queues().filter_map(|(name, placed, rest)| {
             let project = state.project(name)?;
             let served_at = if state.is_at(REVISED_SINCE) { project.served_at } else { now };
-            let (named, misses) = (state.resources_held(name).clone(), BTreeMap::new());
+            let (named_resources, infeasible_counts) = (state.resources_held(name).clone(), BTreeMap::new());
             Some(Project {
                 head: None,
                 placed,
                 weight: project.weight.max(1),
                 served_at,
-                named,
+                named_resources,
                 rest,
-                misses,
+                infeasible_counts,
             })
         });
-        let (mut capacity, mut named) = ([0; 3], state.shared_resources().clone());
+        let (mut capacity, mut named_resources) = ([0; 3], state.shared_resources().clone());
         for host in state.hosts().filter(|host| host.state == HostState::Ready) {
             capacity = sum(capacity, [host.slots.into(), host.cpu_milli.into(), host.memory_bytes.into()]);
-            count(&mut named, &host.resources, true);
+            count(&mut named_resources, &host.resources, true);
         }
-        let mut queue =
-            Self { state, now, capacity, named, projects: projects.collect(), heap: BinaryHeap::new() };
+        let mut queue = Self {
+            state,
+            now,
+            capacity,
+            named_resources,
+            projects: projects.collect(),
+            heap: BinaryHeap::new(),
+        };
         for project in 0..queue.projects.len() {
-            queue.enter(project);
+            queue.push_next_runner(project);
         }
         queue
     }
@@ -93,45 +105,45 @@ impl<'a> Queue<'a> {
         Some(Next { runner: self.projects[place.project].head?, project: place.project })
     }
 
-    /// No host is left for the runner's need. A queue of a million runners that fit nowhere must not cost a check of each; only as many
-    /// are examined as can lend their quota places.
-    pub(crate) fn miss(&mut self, next: &Next<'a>) {
+    /// Records that no host is left for this runner. After [`QUOTA_WAITERS_MAX`] such runners with equal requirements, the rest are
+    /// skipped, so that a million of them cost little. The plan needs to see that many, because each can give its place in the quota to
+    /// another runner.
+    pub(crate) fn record_infeasible(&mut self, next: &Next<'a>) {
         let (project, fingerprint) = (&mut self.projects[next.project], Need::of(next.runner).fingerprint());
-        let misses = project.misses.entry(fingerprint).or_default();
-        *misses += 1;
-        if *misses >= QUOTA_WAITERS_MAX {
+        let runners = project.infeasible_counts.entry(fingerprint).or_default();
+        *runners += 1;
+        if *runners >= QUOTA_WAITERS_MAX {
             project.rest.skip_all(fingerprint);
         }
     }
 
-    /// The project's next runner moves up, with this one counted if it was placed.
-    pub(crate) fn done(&mut self, next: &Next<'a>, placed: bool) {
+    /// Queues the project's next runner. If `next` was placed, its resources are first added to the project's share.
+    pub(crate) fn advance(&mut self, next: &Next<'a>, placed: bool) {
         if placed {
             let project = &mut self.projects[next.project];
             (project.placed, project.served_at) =
                 (sum(project.placed, next.runner.spec.resources()), self.now);
-            count(&mut project.named, Need::of(next.runner).constraints.amounts(), true);
+            count(&mut project.named_resources, Need::of(next.runner).constraints.amounts(), true);
         }
-        self.enter(next.project);
+        self.push_next_runner(next.project);
     }
 
-    fn enter(&mut self, project: usize) {
+    fn push_next_runner(&mut self, project: usize) {
         let entry = &mut self.projects[project];
         let Some(runner) = entry.rest.next() else { return };
         let waited = self.now.since(runner.created_at.max(entry.served_at));
         entry.head = Some(runner);
-        let named = entry
-            .named
-            .iter()
-            .filter_map(|(name, held)| Some((u128::from(*held), u128::from(*self.named.get(name)?))));
-        let uses = entry.placed.into_iter().zip(self.capacity).chain(named);
-        let shares = uses.filter_map(|(placed, all)| placed.saturating_mul(WHOLE).checked_div(all));
+        let named_resources = entry.named_resources.iter().filter_map(|(name, held)| {
+            Some((u128::from(*held), u128::from(*self.named_resources.get(name)?)))
+        });
+        let uses = entry.placed.into_iter().zip(self.capacity).chain(named_resources);
+        let shares = uses.filter_map(|(placed, all)| placed.saturating_mul(FULL_SHARE).checked_div(all));
         let has_global_quota = self.state.global_quotas() != stratavore_model::Quotas::default();
         self.heap.push(Reverse(QueueKey {
             starved_ms: Reverse(if waited >= STARVED_MS { waited } else { 0 }),
             priority: Reverse(runner.spec.priority),
             share: shares.max().unwrap_or(0) / u128::from(entry.weight),
-            unserved_ms: Reverse(if has_global_quota && waited >= STARVATION_MS { waited } else { 0 }),
+            unserved_ms: Reverse(if has_global_quota && waited >= RESERVE_AFTER_MS { waited } else { 0 }),
             queued: runner.queued,
             project,
         }));

@@ -1,4 +1,5 @@
-//! How full a host is, and how large a runner.
+//! Measures how full a host is and how large a runner is, each as a fraction of the host's capacity. The resource with the largest
+//! fraction counts. A `Need` is what a runner requires of a host.
 
 use stratavore_model::constraints::shortages;
 use stratavore_model::{HostLoad, HostRecord, Need};
@@ -6,17 +7,18 @@ use stratavore_model::{HostLoad, HostRecord, Need};
 /// How runners are spread over hosts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Policy {
-    /// Least loaded first: sessions get what there is, and a dead host takes few with it.
+    /// Prefer the least loaded host. Sessions then get the most spare capacity, and a host's failure affects few of them.
     #[default]
     Spread,
-    /// Fullest first: whole hosts stay free for large runners.
+    /// Prefer the fullest host, so that whole hosts stay free for large runners.
     BinPack,
 }
 
-/// Shares are counted in millionths.
+/// The value of 100 %: fractions are counted in millionths.
 const WHOLE: u64 = 1_000_000;
 
-/// The score of a host, 0 to 1,000,000: what is left of its scarcest resource, or under bin-packing what is taken.
+/// The score of a host, from 0 to 1,000,000; higher is better. It is the free fraction of the host, or under bin-packing the used
+/// fraction.
 pub(crate) fn score(policy: Policy, host: &HostRecord, load: &HostLoad) -> u32 {
     let taken = taken(host, load);
     let score = match policy {
@@ -26,19 +28,19 @@ pub(crate) fn score(policy: Policy, host: &HostRecord, load: &HostLoad) -> u32 {
     score as u32
 }
 
-/// How much of the host is taken, in millionths of its scarcest resource.
+/// The used fraction of the host, in millionths.
 pub(crate) fn taken(host: &HostRecord, load: &HostLoad) -> u64 {
     let named = load.resources().iter().map(|(name, used)| (name.as_str(), *used));
     largest_share(host, [load.slots.into(), load.cpu_milli, load.memory_bytes], named)
 }
 
-/// How much of the host a runner would take, likewise.
+/// The fraction of the host that a runner would use, in millionths.
 pub(crate) fn size(host: &HostRecord, need: &Need<'_>) -> u64 {
     let named = need.constraints.resources.iter().map(|(name, needed)| (name.as_str(), *needed));
     largest_share(host, [need.slots.into(), need.cpu_milli, need.memory_bytes], named)
 }
 
-/// How much of the host has to become free for a runner that fits it when it is empty.
+/// The fraction of the host that must become free before the runner fits, in millionths.
 pub(crate) fn lacking(host: &HostRecord, load: &HostLoad, need: &Need<'_>) -> u64 {
     let lacks = |need: u64, whole: u64, taken: u64| need.saturating_sub(whole.saturating_sub(taken));
     let missing = [
@@ -61,7 +63,7 @@ fn largest_share<'a>(
     usual.into_iter().chain(named).max().unwrap_or(0)
 }
 
-/// `taken / whole` in millionths; an unknown total does not count as scarce.
+/// `taken / whole` in millionths. A total of 0 means unknown, and gives 0.
 fn share(taken: u64, whole: u64) -> u64 {
     if whole == 0 || taken == 0 {
         return 0;

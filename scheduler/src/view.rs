@@ -1,24 +1,25 @@
-//! The planner's view of the state.
+//! The part of the replicated state that planning and explaining work on.
 
 use stratavore_model::{HostId, HostLoad, HostRecord, HostState, Millis, RunnerRecord, State, parking};
 
 use crate::preempt::Nominees;
 use crate::score::Policy;
 
-/// A read of the state, for one plan or explanation.
+/// A borrowed state with some data computed from it, for one plan or explanation.
 #[derive(Debug, Clone)]
 pub struct View<'a> {
     pub(crate) state: &'a State,
-    /// Hosts that are not removed, by id, with their load.
+    /// The hosts that are not removed, sorted by id, with their load.
     pub(crate) hosts: Vec<(&'a HostRecord, HostLoad)>,
-    /// Runners for which sessions are being parked; their capacity counts as taken.
+    /// Waiting runners for which sessions are being preempted. The loads in `hosts` already include them.
     pub(crate) nominees: Nominees,
-    /// The hosts' ids, contiguous for a quick search.
+    /// The ids of `hosts`, in a compact list for fast binary search.
     ids: Vec<HostId>,
     pub(crate) policy: Policy,
-    /// P26: the history has no space for the events that a start would produce.
+    /// Whether the event log is too full for the events that a start would produce (rule P26 in docs/protocol.md).
     pub(crate) history_is_full: bool,
-    /// P30: unknown hosts may still turn up, with runners from before a recovery.
+    /// Whether hosts that joined after a restored backup may still connect. They may be running runners from before the restore, so those
+    /// runners must not be placed yet (rule P30).
     expects_hosts: bool,
 }
 
@@ -41,23 +42,24 @@ impl<'a> View<'a> {
         self
     }
 
-    /// The same view while hosts that a recovery has forgotten have not had the time to turn up.
+    /// Sets whether to wait for hosts that joined after a restored backup. The leader does so for a short time after each election.
     #[must_use]
     pub fn expecting_hosts(mut self, expects_hosts: bool) -> Self {
         self.expects_hosts = expects_hosts;
         self
     }
 
-    /// Where a host is in `hosts`.
-    pub(crate) fn place_of(&self, id: HostId) -> Option<usize> {
+    /// The index of a host in `hosts`.
+    pub(crate) fn index_of(&self, id: HostId) -> Option<usize> {
         self.ids.binary_search(&id).ok()
     }
 
-    /// Whether a runner waits for a host and for nothing else.
+    /// Whether a runner waits only for a host. It must not be possibly running from before a restore, waiting before a restart, waiting
+    /// for preempted sessions to stop, or waiting for a spending budget.
     pub(crate) fn may_start(&self, runner: &RunnerRecord, now: Millis) -> bool {
-        let may_live =
+        let may_be_running =
             self.state.may_live_unlisted(runner) || (self.expects_hosts && self.state.is_from_before(runner));
-        !may_live
+        !may_be_running
             && runner.backs_off(now).is_none()
             && !self.nominees.has(runner)
             && !parking::waits_for_budget(self.state, runner)

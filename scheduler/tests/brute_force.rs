@@ -1,5 +1,6 @@
-//! Every placement and every explanation of random farms, against a model that shares no code with the product: it keeps lists,
-//! and tries every host.
+//! Compares every placement and explanation in random clusters with a reference implementation. The reference ([`Farm`]) shares no code
+//! with the scheduler: it keeps plain lists and tries every host. `Lab` is the `model` crate's test fixture, a state to which commands
+//! are applied.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -16,7 +17,7 @@ use stratavore_model::constraints::{Constraints, Group};
 use stratavore_model::{Command, Exit, HostId, Reply, RunnerId, RunnerState, invariant};
 use stratavore_scheduler::{Explanation, Policy, Preview, View, explain, plan};
 
-/// Of each host of the lab, and of the cluster.
+/// The memory and cores of each host that `Lab` creates, and the licences that the whole cluster shares.
 const MEMORY_MIB: u64 = 1024;
 const CORES: u64 = 4;
 const LICENCES: u64 = 3;
@@ -26,21 +27,22 @@ struct Host {
     slots: u64,
     gpus: u64,
     zone: Option<u8>,
-    /// Of the program `tool`.
+    /// The major version of the program `tool` on this host, if it is installed.
     version: Option<u8>,
     tainted: bool,
     cordoned: bool,
 }
 
+/// A condition on a host, which a launch can require, forbid, prefer or avoid.
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Is {
+enum Rule {
     Zone(u8),
     Tool(u8),
     Group(u8),
 }
 
 #[derive(Debug, Clone)]
-struct Wish {
+struct Request {
     project: u8,
     count: usize,
     slots: u64,
@@ -52,9 +54,9 @@ struct Wish {
     tolerates: bool,
     group: Option<u8>,
     spread: &'static str,
-    /// Conditions that must or must not hold, and that should or should not.
-    required: Vec<(Is, bool)>,
-    preferred: Vec<(Is, bool)>,
+    /// Conditions, each with whether it must hold (true) or must not hold (false).
+    required: Vec<(Rule, bool)>,
+    preferred: Vec<(Rule, bool)>,
 }
 
 fn host() -> impl Strategy<Value = Host> {
@@ -71,12 +73,16 @@ fn host() -> impl Strategy<Value = Host> {
     )
 }
 
-fn wish() -> impl Strategy<Value = Wish> {
+fn request() -> impl Strategy<Value = Request> {
     let some = |max: u64| prop_oneof![4 => Just(0), 1 => 1..=max];
-    let is = || {
-        prop_oneof![(0..3_u8).prop_map(Is::Zone), (0..3_u8).prop_map(Is::Tool), (0..2_u8).prop_map(Is::Group)]
+    let rule = || {
+        prop_oneof![
+            (0..3_u8).prop_map(Rule::Zone),
+            (0..3_u8).prop_map(Rule::Tool),
+            (0..2_u8).prop_map(Rule::Group)
+        ]
     };
-    let conditions = |max| prop::collection::vec((is(), any::<bool>()), 0..max);
+    let conditions = |max| prop::collection::vec((rule(), any::<bool>()), 0..max);
     let sizes = (0..2_u8, 1..5_usize, some(3), some(5), some(6), some(4), some(2));
     let spread = prop::sample::select(&["", "zone", "host"][..]);
     let rules =
@@ -86,7 +92,7 @@ fn wish() -> impl Strategy<Value = Wish> {
             let (project, count, slots, cores, memory, gpus, licences) = sizes;
             let (slots, memory_mib, spread) =
                 (slots + 1, memory * 200, if group.is_some() { spread } else { "" });
-            Wish {
+            Request {
                 project,
                 count,
                 slots,
@@ -105,7 +111,7 @@ fn wish() -> impl Strategy<Value = Wish> {
     )
 }
 
-impl Is {
+impl Rule {
     fn text(self, project: u8) -> String {
         match self {
             Self::Zone(zone) => format!("zone={zone}"),
@@ -115,62 +121,67 @@ impl Is {
     }
 }
 
-/// The model.
+/// The reference implementation.
 #[derive(Debug, Clone)]
 struct Farm {
     hosts: Vec<Host>,
-    /// The lower one wins a tie.
+    /// The id of each host. The lower id wins a tie.
     ids: Vec<HostId>,
-    running: Vec<(RunnerId, usize, Wish)>,
+    running: Vec<(RunnerId, usize, Request)>,
 }
 
 impl Farm {
-    fn on(&self, at: usize) -> impl Iterator<Item = &Wish> {
-        self.running.iter().filter(move |(_, host, _)| *host == at).map(|(.., wish)| wish)
+    fn on(&self, at: usize) -> impl Iterator<Item = &Request> {
+        self.running.iter().filter(move |(_, host, _)| *host == at).map(|(.., request)| request)
     }
 
     fn members(&self, at: usize, project: u8, group: u8) -> usize {
         self.on(at).filter(|other| (other.project, other.group) == (project, Some(group))).count()
     }
 
-    fn holds(&self, is: Is, at: usize, wish: &Wish) -> bool {
-        match is {
-            Is::Zone(zone) => self.hosts[at].zone == Some(zone),
-            Is::Tool(version) => self.hosts[at].version >= Some(version),
-            Is::Group(group) => self.members(at, wish.project, group) > 0,
+    fn holds(&self, rule: Rule, at: usize, request: &Request) -> bool {
+        match rule {
+            Rule::Zone(zone) => self.hosts[at].zone == Some(zone),
+            Rule::Tool(version) => self.hosts[at].version >= Some(version),
+            Rule::Group(group) => self.members(at, request.project, group) > 0,
         }
     }
 
-    /// Name, all, used, needed.
-    fn resources(&self, at: usize, wish: &Wish) -> [(&'static str, u64, u64, u64); 4] {
-        let one = |name, all, of: fn(&Wish) -> u64| (name, all, self.on(at).map(of).sum(), of(wish));
+    /// For each resource: its name, the host's total, the amount in use, and the amount that the launch needs.
+    fn resources(&self, at: usize, request: &Request) -> [(&'static str, u64, u64, u64); 4] {
+        let one = |name, all, of: fn(&Request) -> u64| (name, all, self.on(at).map(of).sum(), of(request));
         [
-            one("slots", self.hosts[at].slots, |wish| wish.slots),
-            one("cpu cores", CORES, |wish| wish.cores),
-            one("memory", MEMORY_MIB, |wish| wish.memory_mib),
-            one("gpu", self.hosts[at].gpus, |wish| wish.gpus),
+            one("slots", self.hosts[at].slots, |request| request.slots),
+            one("cpu cores", CORES, |request| request.cores),
+            one("memory", MEMORY_MIB, |request| request.memory_mib),
+            one("gpu", self.hosts[at].gpus, |request| request.gpus),
         ]
     }
 
-    /// The beginnings of what a person should be told, sorted.
-    fn objections(&self, at: usize, wish: &Wish) -> Vec<String> {
-        let (host, mut said) = (&self.hosts[at], Vec::new());
-        said.extend(host.cordoned.then(|| "is cordoned".to_owned()));
-        said.extend(
-            wish.zone.filter(|zone| host.zone != Some(*zone)).map(|zone| format!("lacks label zone={zone}")),
+    /// The reasons why the host does not fit, sorted. Each is a prefix of the text that the scheduler should give.
+    fn misfits(&self, at: usize, request: &Request) -> Vec<String> {
+        let (host, mut texts) = (&self.hosts[at], Vec::new());
+        texts.extend(host.cordoned.then(|| "is cordoned".to_owned()));
+        texts.extend(
+            request
+                .zone
+                .filter(|zone| host.zone != Some(*zone))
+                .map(|zone| format!("lacks label zone={zone}")),
         );
-        said.extend((host.tainted && !wish.tolerates).then(|| "has taint special".to_owned()));
-        for (is, wanted) in wish.required.iter().filter(|(is, wanted)| self.holds(*is, at, wish) != *wanted) {
-            said.push(format!(
+        texts.extend((host.tainted && !request.tolerates).then(|| "has taint special".to_owned()));
+        for (rule, wanted) in
+            request.required.iter().filter(|(rule, wanted)| self.holds(*rule, at, request) != *wanted)
+        {
+            texts.push(format!(
                 "fails --{} {}",
                 if *wanted { "require" } else { "forbid" },
-                is.text(wish.project)
+                rule.text(request.project)
             ));
         }
         for (name, all, used, needed) in
-            self.resources(at, wish).into_iter().filter(|(_, all, used, needed)| used + needed > *all)
+            self.resources(at, request).into_iter().filter(|(_, all, used, needed)| used + needed > *all)
         {
-            said.push(match (name, all - used) {
+            texts.push(match (name, all - used) {
                 _ if all == 0 => format!("has no {name}"),
                 ("memory", 0) => "has 0 B of 1 GiB of memory free".into(),
                 ("memory", MEMORY_MIB) => "has 1 GiB of 1 GiB of memory free".into(),
@@ -178,42 +189,46 @@ impl Farm {
                 (_, free) => format!("has {free} of {all} {name} free, {needed} needed"),
             });
         }
-        if let Some(own) = wish.group {
-            let forbids = |other: &Wish| {
-                other.project == wish.project && other.required.contains(&(Is::Group(own), false))
+        if let Some(own) = request.group {
+            let forbids = |other: &Request| {
+                other.project == request.project && other.required.contains(&(Rule::Group(own), false))
             };
-            if self.on(at).any(forbids) && !(forbids(wish) && self.holds(Is::Group(own), at, wish)) {
-                said.push(format!("has a runner that forbids group p{}/g{own}", wish.project));
+            if self.on(at).any(forbids) && !(forbids(request) && self.holds(Rule::Group(own), at, request)) {
+                texts.push(format!("has a runner that forbids group p{}/g{own}", request.project));
             }
         }
-        said.sort();
-        said
+        texts.sort();
+        texts
     }
 
     fn licences_free(&self) -> u64 {
-        LICENCES - self.running.iter().map(|(.., wish)| wish.licences).sum::<u64>()
+        LICENCES - self.running.iter().map(|(.., request)| request.licences).sum::<u64>()
     }
 
     /// The feasible hosts, best first.
-    fn ranking(&self, wish: &Wish, policy: Policy) -> Vec<usize> {
+    fn ranking(&self, request: &Request, policy: Policy) -> Vec<usize> {
         let mut fitting: Vec<_> =
-            (0..self.hosts.len()).filter(|at| self.objections(*at, wish).is_empty()).collect();
+            (0..self.hosts.len()).filter(|at| self.misfits(*at, request).is_empty()).collect();
         fitting.sort_by_key(|&at| {
-            let met =
-                wish.preferred.iter().filter(|(is, wanted)| self.holds(*is, at, wish) == *wanted).count();
-            let is_near = |other: &usize| match wish.spread {
+            let met = request
+                .preferred
+                .iter()
+                .filter(|(rule, wanted)| self.holds(*rule, at, request) == *wanted)
+                .count();
+            let is_near = |other: &usize| match request.spread {
                 "zone" => self.hosts[*other].zone == self.hosts[at].zone,
                 spread => spread == "host" && *other == at,
             };
             let near = (0..self.hosts.len()).filter(is_near);
-            let crowd: usize = near.map(|other| self.members(other, wish.project, wish.group.unwrap())).sum();
+            let members_nearby: usize =
+                near.map(|other| self.members(other, request.project, request.group.unwrap())).sum();
             let shares = self
-                .resources(at, wish)
+                .resources(at, request)
                 .map(|(_, all, used, _)| (used * 1_000_000).checked_div(all).unwrap_or(0));
             let full = shares.into_iter().max().unwrap();
             (
                 Reverse(met),
-                crowd,
+                members_nearby,
                 if policy == Policy::Spread { full } else { 1_000_000 - full },
                 self.on(at).count(),
                 self.ids[at],
@@ -222,26 +237,26 @@ impl Farm {
         fitting
     }
 
-    /// Does what a step of the advice says.
-    fn follow(&mut self, step: &str, at: usize, wish: &mut Wish) {
+    /// Carries out one step of the scheduler's advice.
+    fn follow(&mut self, step: &str, at: usize, request: &mut Request) {
         let last = step.rsplit([' ', '=']).next().unwrap().trim_end_matches('`');
         let number = || last.trim_end_matches("MiB").replace("1GiB", "1024").parse::<u64>().unwrap();
         match step {
-            _ if step.contains("--slots") => wish.slots = number(),
-            _ if step.contains("--cpu") => wish.cores = number(),
-            _ if step.contains("--memory") => wish.memory_mib = number(),
-            _ if step.contains("--resource") => wish.gpus = number(),
+            _ if step.contains("--slots") => request.slots = number(),
+            _ if step.contains("--cpu") => request.cores = number(),
+            _ if step.contains("--memory") => request.memory_mib = number(),
+            _ if step.contains("--resource") => request.gpus = number(),
             _ if step.starts_with("wait") => {}
             _ if step.contains("hosts uncordon") => self.hosts[at].cordoned = false,
             _ if step.contains("hosts label") => self.hosts[at].zone = last.parse().ok(),
             _ if step.contains("hosts resources") => self.hosts[at].gpus = number(),
-            "launch with --tolerate special" => wish.tolerates = true,
+            "launch with --tolerate special" => request.tolerates = true,
             _ if step.starts_with("leave out") => {
-                wish.required.retain(|(is, _)| !step.ends_with(&is.text(wish.project)))
+                request.required.retain(|(rule, _)| !step.ends_with(&rule.text(request.project)))
             }
             _ if step.starts_with("start a runner of group") => {
                 let group = step.split_once("/g").unwrap().1[..1].parse().ok();
-                let none = Wish {
+                let none = Request {
                     slots: 0,
                     cores: 0,
                     memory_mib: 0,
@@ -249,7 +264,7 @@ impl Farm {
                     licences: 0,
                     group,
                     required: vec![],
-                    ..wish.clone()
+                    ..request.clone()
                 };
                 self.running.push((RunnerId::from_random([0; 10]), at, none));
             }
@@ -258,15 +273,15 @@ impl Farm {
     }
 }
 
-/// The product and the model side by side.
-struct Both {
+/// The real state and the reference, which get the same operations.
+struct Comparison {
     lab: Lab,
     farm: Farm,
-    wishes: Vec<(RunnerId, Wish)>,
+    requests: Vec<(RunnerId, Request)>,
     policy: Policy,
 }
 
-impl Both {
+impl Comparison {
     fn new(hosts: Vec<Host>, policy: Policy) -> Self {
         let mut lab = Lab::new();
         lab.checked = false;
@@ -298,52 +313,53 @@ impl Both {
         for project in ["p0", "p1"] {
             lab.create_project(project, 1000).unwrap();
         }
-        Self { lab, farm: Farm { hosts, ids, running: Vec::new() }, wishes: Vec::new(), policy }
+        Self { lab, farm: Farm { hosts, ids, running: Vec::new() }, requests: Vec::new(), policy }
     }
 
-    fn command(&mut self, wish: &Wish) -> Command {
-        let mut launch = self.lab.launch_command(&format!("p{}", wish.project), wish.count);
-        let conditions = |list: &[(Is, bool)], sign| {
+    fn command(&mut self, request: &Request) -> Command {
+        let mut launch = self.lab.launch_command(&format!("p{}", request.project), request.count);
+        let conditions = |list: &[(Rule, bool)], sign| {
             list.iter()
                 .filter(|(_, wanted)| *wanted == sign)
-                .map(|(is, _)| is.text(wish.project).parse().unwrap())
+                .map(|(rule, _)| rule.text(request.project).parse().unwrap())
                 .collect()
         };
         let spec = &mut launch.spec;
         (spec.slots, spec.cpu_milli) =
-            (wish.slots.try_into().unwrap(), (wish.cores * 1000).try_into().unwrap());
-        spec.memory_bytes = wish.memory_mib << 20;
-        spec.labels.extend(wish.zone.map(|zone| ("zone".into(), zone.to_string())));
+            (request.slots.try_into().unwrap(), (request.cores * 1000).try_into().unwrap());
+        spec.memory_bytes = request.memory_mib << 20;
+        spec.labels.extend(request.zone.map(|zone| ("zone".into(), zone.to_string())));
         spec.constraints = Some(Arc::new(Constraints {
-            group: wish.group.map(|group| Group::named(format!("g{group}"))),
-            spread: wish.spread.into(),
-            resources: [("gpu".into(), wish.gpus), ("licence".into(), wish.licences)].into(),
-            tolerations: wish.tolerates.then(|| "special".to_owned()).into_iter().collect(),
-            require: conditions(&wish.required, true),
-            forbid: conditions(&wish.required, false),
-            prefer: conditions(&wish.preferred, true),
-            avoid: conditions(&wish.preferred, false),
+            group: request.group.map(|group| Group::named(format!("g{group}"))),
+            spread: request.spread.into(),
+            resources: [("gpu".into(), request.gpus), ("licence".into(), request.licences)].into(),
+            tolerations: request.tolerates.then(|| "special".to_owned()).into_iter().collect(),
+            require: conditions(&request.required, true),
+            forbid: conditions(&request.required, false),
+            prefer: conditions(&request.preferred, true),
+            avoid: conditions(&request.preferred, false),
             ..Constraints::default()
         }));
         Command::Launch(launch)
     }
 
-    fn launch(&mut self, wish: &Wish, command: Command) -> Vec<RunnerId> {
-        let requires_itself = wish.group.is_some_and(|own| wish.required.contains(&(Is::Group(own), true)));
+    fn launch(&mut self, request: &Request, command: Command) -> Vec<RunnerId> {
+        let requires_itself =
+            request.group.is_some_and(|own| request.required.contains(&(Rule::Group(own), true)));
         let is_impossible =
-            requires_itself || (wish.gpus > 0 && self.farm.hosts.iter().all(|host| host.gpus == 0));
+            requires_itself || (request.gpus > 0 && self.farm.hosts.iter().all(|host| host.gpus == 0));
         let launched = self.lab.user(command);
         assert_eq!(launched.is_err(), is_impossible, "{launched:?}");
         let Ok(Reply::Launched { runners, .. }) = launched else { return Vec::new() };
-        self.wishes.extend(runners.iter().map(|id| (*id, wish.clone())));
+        self.requests.extend(runners.iter().map(|id| (*id, request.clone())));
         runners
     }
 
-    fn wish(&self, runner: RunnerId) -> &Wish {
-        &self.wishes.iter().find(|(id, _)| *id == runner).unwrap().1
+    fn request(&self, runner: RunnerId) -> &Request {
+        &self.requests.iter().find(|(id, _)| *id == runner).unwrap().1
     }
 
-    /// Each runner gets the best host of its moment, and apply agrees.
+    /// Places runners until no more fit. Checks that each gets the host that the reference ranks best, and that no placement is refused.
     fn place(&mut self) {
         loop {
             let assign = plan(&View::of(&self.lab.state).with_policy(self.policy), self.lab.now).assign;
@@ -351,13 +367,13 @@ impl Both {
                 return;
             }
             for (runner, host) in &assign {
-                let wish = self.wish(*runner).clone();
-                let best = self.farm.ranking(&wish, self.policy).first().copied().unwrap();
+                let request = self.request(*runner).clone();
+                let best = self.farm.ranking(&request, self.policy).first().copied().unwrap();
                 assert!(
-                    self.farm.ids[best] == *host && wish.licences <= self.farm.licences_free(),
-                    "{wish:?} belongs on h{best}"
+                    self.farm.ids[best] == *host && request.licences <= self.farm.licences_free(),
+                    "{request:?} belongs on h{best}"
                 );
-                self.farm.running.push((*runner, best, wish));
+                self.farm.running.push((*runner, best, request));
             }
             let placements = assign.iter().map(|&(runner, host)| Placement { runner, host }).collect();
             let reply = self.lab.system(Command::Assign(Assign { placements })).unwrap();
@@ -381,47 +397,53 @@ impl Both {
             .lab
             .state
             .queue()
-            .map(|id| self.check(self.wish(id), &explain(&view, id, self.lab.now).unwrap()));
+            .map(|id| self.check(self.request(id), &explain(&view, id, self.lab.now).unwrap()));
         waiting.filter(|could_start| *could_start).count() > 0
     }
 
-    fn check(&self, wish: &Wish, told: &Explanation) -> bool {
+    fn check(&self, request: &Request, actual: &Explanation) -> bool {
         let place_of = |id| self.farm.ids.iter().position(|known| *known == id).unwrap();
-        let ranking = self.farm.ranking(wish, self.policy);
+        let ranking = self.farm.ranking(request, self.policy);
         let feasible: Vec<_> =
-            told.hosts.iter().filter(|host| host.feasible).map(|host| place_of(host.host)).collect();
-        assert_eq!((feasible, told.hosts.len()), (ranking.clone(), self.farm.ids.len()), "{wish:?} {told:?}");
-        for verdict in told.hosts.iter().filter(|host| !host.feasible) {
+            actual.hosts.iter().filter(|host| host.feasible).map(|host| place_of(host.host)).collect();
+        assert_eq!(
+            (feasible, actual.hosts.len()),
+            (ranking.clone(), self.farm.ids.len()),
+            "{request:?} {actual:?}"
+        );
+        for verdict in actual.hosts.iter().filter(|host| !host.feasible) {
             let mut reasons: Vec<_> = verdict.reasons.iter().flat_map(|reason| reason.split("; ")).collect();
             reasons.sort_unstable();
-            let objections = self.farm.objections(place_of(verdict.host), wish);
-            let agree = reasons.len() == objections.len()
-                && reasons.iter().zip(&objections).all(|(said, true_)| said.starts_with(true_));
-            assert!(agree, "{reasons:?} instead of {objections:?}");
+            let misfits = self.farm.misfits(place_of(verdict.host), request);
+            let agree = reasons.len() == misfits.len()
+                && reasons.iter().zip(&misfits).all(|(text, prefix)| text.starts_with(prefix));
+            assert!(agree, "{reasons:?} instead of {misfits:?}");
         }
         let free = self.farm.licences_free();
         let summary = match ranking.len() {
-            _ if wish.licences > free => {
+            _ if request.licences > free => {
                 format!("no_capacity: the cluster has {free} of {LICENCES} licence free")
             }
             0 => "no_".into(),
             fitting => format!("{fitting} of {} hosts will do", self.farm.ids.len()),
         };
-        assert!(told.summary.starts_with(&summary), "{told:?} instead of {summary}");
-        assert_eq!(told.advice.is_empty(), !ranking.is_empty(), "{told:?}");
+        assert!(actual.summary.starts_with(&summary), "{actual:?} instead of {summary}");
+        assert_eq!(actual.advice.is_empty(), !ranking.is_empty(), "{actual:?}");
         if let Some((host, steps)) =
-            told.advice.strip_prefix("for h").and_then(|advice| advice.split_once(": "))
+            actual.advice.strip_prefix("for h").and_then(|advice| advice.split_once(": "))
         {
-            let (at, mut farm, mut wish) = (host.parse().unwrap(), self.farm.clone(), wish.clone());
+            let (at, mut farm, mut request) = (host.parse().unwrap(), self.farm.clone(), request.clone());
             if steps.split("; ").any(|step| step.starts_with("wait") && !step.contains(", or ")) {
-                let sought = |other: &Wish| {
-                    other.project == wish.project
-                        && other.group.is_some_and(|group| wish.required.contains(&(Is::Group(group), true)))
+                let sought = |other: &Request| {
+                    other.project == request.project
+                        && other
+                            .group
+                            .is_some_and(|group| request.required.contains(&(Rule::Group(group), true)))
                 };
-                // The runners that it needs on the same host stay, judging by their names.
+                // Simulate waiting: the host's runners end. Those of a required group stay, but no longer use resources.
                 farm.running.retain(|(_, host, other)| *host != at || sought(other));
                 for (.., other) in farm.running.iter_mut().filter(|(_, host, _)| *host == at) {
-                    *other = Wish {
+                    *other = Request {
                         slots: 0,
                         cores: 0,
                         memory_mib: 0,
@@ -431,10 +453,10 @@ impl Both {
                     };
                 }
             }
-            steps.split("; ").for_each(|step| farm.follow(step, at, &mut wish));
-            assert_eq!(farm.objections(at, &wish), Vec::<String>::new(), "after {}", told.advice);
+            steps.split("; ").for_each(|step| farm.follow(step, at, &mut request));
+            assert_eq!(farm.misfits(at, &request), Vec::<String>::new(), "after {}", actual.advice);
         }
-        !ranking.is_empty() && wish.licences <= free
+        !ranking.is_empty() && request.licences <= free
     }
 }
 
@@ -442,30 +464,30 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 150, ..ProptestConfig::default() })]
 
     #[test]
-    fn plans_explanations_and_dry_runs_are_what_trying_every_host_gives(
+    fn plans_explanations_and_dry_runs_match_the_brute_force_reference(
         hosts in prop::collection::vec(host(), 1..7),
-        rounds in prop::collection::vec((prop::collection::vec(wish(), 1..5), 0..4), 1..4),
+        rounds in prop::collection::vec((prop::collection::vec(request(), 1..5), 0..4), 1..4),
         policy in prop_oneof![3 => Just(Policy::Spread), 1 => Just(Policy::BinPack)],
     ) {
-        let mut both = Both::new(hosts, policy);
-        for (wishes, ends) in rounds {
-            (0..ends).for_each(|_| both.end_oldest());
-            let mut preview = Preview::new(both.lab.state.clone(), 1 << 32, both.lab.now);
+        let mut comparison = Comparison::new(hosts, policy);
+        for (requests, ends) in rounds {
+            (0..ends).for_each(|_| comparison.end_oldest());
+            let mut preview = Preview::new(comparison.lab.state.clone(), 1 << 32, comparison.lab.now);
             let mut runners = Vec::new();
-            for wish in &wishes {
-                let command = both.command(wish);
+            for request in &requests {
+                let command = comparison.command(request);
                 let previewed = preview.ask(&lab::admin(), command.clone()).unwrap_or_default();
-                prop_assert_eq!(&previewed, &both.launch(wish, command));
+                prop_assert_eq!(&previewed, &comparison.launch(request, command));
                 runners.extend(previewed);
             }
-            both.check_explanations();
-            both.place();
-            prop_assert!(!both.check_explanations(), "somebody waits who fits");
+            comparison.check_explanations();
+            comparison.place();
+            prop_assert!(!comparison.check_explanations(), "somebody waits who fits");
             preview.settle(&runners);
             for runner in runners.into_iter().filter(|_| policy == Policy::Spread) {
-                prop_assert_eq!(preview.state.runner(runner).unwrap().host, both.lab.state.runner(runner).unwrap().host);
+                prop_assert_eq!(preview.state.runner(runner).unwrap().host, comparison.lab.state.runner(runner).unwrap().host);
             }
-            prop_assert_eq!(invariant::check(&both.lab.state), vec![]);
+            prop_assert_eq!(invariant::check(&comparison.lab.state), vec![]);
         }
     }
 }

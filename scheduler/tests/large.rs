@@ -1,4 +1,5 @@
-//! Tests that nothing starves: large runners among small ones, batches, low priorities, low-weight projects.
+//! Tests that no kind of runner starves: large runners among small ones, batches (runners that must start together), low priorities and
+//! projects with a low weight. `Lab` is the `model` crate's test fixture, a state to which commands are applied.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -15,7 +16,7 @@ use stratavore_scheduler::{View, explain, plan, plan_entries};
 
 const MINUTE: u64 = 60_000;
 
-/// A farm on which one runner ends each minute, the oldest first, and waiting runners are placed.
+/// A simulated cluster in which one runner ends each minute, the oldest first.
 struct Farm {
     lab: Lab,
     running: VecDeque<(RunnerId, HostId)>,
@@ -69,7 +70,7 @@ impl Farm {
         assign.into_iter().map(|(runner, _)| runner).collect()
     }
 
-    /// A minute later.
+    /// Advances the time by a minute, and ends the oldest running runner.
     fn end_one(&mut self) {
         self.lab.pass(MINUTE);
         let Some((runner, host)) = self.running.pop_front() else { return };
@@ -79,7 +80,7 @@ impl Farm {
         self.lab.report(host, vec![ended]).unwrap();
     }
 
-    fn why(&self, runner: RunnerId) -> String {
+    fn explanation(&self, runner: RunnerId) -> String {
         explain(&View::of(&self.lab.state), runner, self.lab.now).unwrap().summary
     }
 
@@ -88,8 +89,9 @@ impl Farm {
     }
 }
 
-/// Minutes until `runner` is placed while a small one comes for each that ends, and how many small ones were placed.
-fn outlasts_the_small(farm: &mut Farm, project: &str, runner: RunnerId) -> (u32, usize) {
+/// Each minute, ends one runner and launches a small one, until `runner` is placed. Returns the minutes that this took, and how many
+/// runners were placed meanwhile.
+fn run_until_placed(farm: &mut Farm, project: &str, runner: RunnerId) -> (u32, usize) {
     let mut placed = 0;
     for minute in 0..600 {
         if farm.is_placed(runner) {
@@ -99,18 +101,18 @@ fn outlasts_the_small(farm: &mut Farm, project: &str, runner: RunnerId) -> (u32,
         farm.launch(project, 1);
         placed += farm.place().len();
     }
-    panic!("it waits for ever: {}", farm.why(runner))
+    panic!("it waits for ever: {}", farm.explanation(runner))
 }
 
 #[test]
-fn a_runner_that_needs_half_a_host_outlasts_small_ones_of_any_project() {
+fn a_runner_that_needs_half_a_host_is_not_starved_by_small_ones() {
     for project in ["small", "large"] {
         let mut farm = Farm::new(3, 8);
         farm.launch_many(30, "small", 1);
         farm.place();
         let large = farm.launch("large", 4);
-        let (minutes, small) = outlasts_the_small(&mut farm, project, large);
-        // Twelve of 24 slots' runners end until four have on one host; meanwhile most small ones go on.
+        let (minutes, small) = run_until_placed(&mut farm, project, large);
+        // About twelve runners must end before one host has four free slots. Most small runners are still placed meanwhile.
         assert!(minutes <= 40, "{minutes} minutes");
         assert!(small + 5 >= minutes as usize, "{small} small ones in {minutes} minutes");
     }
@@ -122,12 +124,12 @@ fn a_runner_that_needs_a_whole_host_gets_one() {
     farm.launch_many(12, "small", 1);
     farm.place();
     let large = farm.launch("large", 4);
-    let (minutes, _) = outlasts_the_small(&mut farm, "small", large);
+    let (minutes, _) = run_until_placed(&mut farm, "small", large);
     assert!(minutes <= 40, "{minutes} minutes");
 }
 
 #[test]
-fn many_large_ones_keep_no_small_one_out() {
+fn many_large_runners_do_not_starve_a_small_one() {
     let mut farm = Farm::new(1, 8);
     farm.launch_many(50, "large", 4);
     farm.place();
@@ -140,12 +142,12 @@ fn many_large_ones_keep_no_small_one_out() {
             farm.end_one();
             farm.is_placed(small)
         });
-        assert!(waited.is_some(), "{}", farm.why(small));
+        assert!(waited.is_some(), "{}", farm.explanation(small));
     }
 }
 
 #[test]
-fn who_waits_is_told_about_kept_room() {
+fn explanations_mention_reserved_capacity() {
     let mut farm = Farm::new(1, 4);
     farm.launch_many(4, "small", 1);
     farm.place();
@@ -155,55 +157,55 @@ fn who_waits_is_told_about_kept_room() {
     let small = farm.launch("small", 1);
     assert!(farm.place().is_empty());
     let kept = "1 of 1 hosts would do and are full; it is large and has waited long, so capacity that becomes free on h0 is reserved";
-    assert!(farm.why(large).contains(kept), "{}", farm.why(large));
+    assert!(farm.explanation(large).contains(kept), "{}", farm.explanation(large));
     let name = &farm.lab.state.runner(large).unwrap().name;
     let keeps = format!("or keep their room for {name}, which is larger and has waited long");
-    assert!(farm.why(small).contains(&keeps), "{}", farm.why(small));
+    assert!(farm.explanation(small).contains(&keeps), "{}", farm.explanation(small));
     farm.end_one();
     assert_eq!(farm.place(), [large]);
 }
 
 #[test]
-fn a_low_priority_waits_as_long_as_the_manual_says_and_no_longer() {
-    // In its own project one step is worth an hour; another project has a start every half hour.
+fn a_low_priority_runner_waits_for_the_documented_time() {
+    // Within a project, one step of priority equals an hour of waiting. A different project gets a start at least every half hour.
     for (project, minutes) in [("small", 59..=61), ("large", 29..=31)] {
         let mut farm = Farm::new(1, 1);
         let low = farm.launch_with(project, 1, |spec| spec.priority = -1)[0];
         let usual = farm.launch("small", 1);
         assert_eq!(farm.place(), [usual]);
-        let (waited, _) = outlasts_the_small(&mut farm, "small", low);
+        let (waited, _) = run_until_placed(&mut farm, "small", low);
         assert!(minutes.contains(&waited), "{project}: {waited} minutes");
     }
 }
 
 #[test]
-fn a_batch_starts_whole_and_outlasts_single_runners() {
+fn a_batch_starts_all_at_once_and_is_not_starved_by_single_runners() {
     let mut farm = Farm::new(2, 4);
     farm.launch_many(6, "small", 1);
     farm.place();
     let batch = farm.launch_with("large", 6, |spec| spec.together = true);
     assert!(farm.place().is_empty());
     assert!(
-        farm.why(batch[3]).contains("6 start together, and there is room for 2"),
+        farm.explanation(batch[3]).contains("6 start together, and there is room for 2"),
         "{}",
-        farm.why(batch[3])
+        farm.explanation(batch[3])
     );
-    // A plan from before the hosts were so full.
+    // An outdated plan that places the whole batch must be refused.
     let hosts: Vec<_> = farm.lab.state.hosts().map(|host| host.id).collect();
     let placements =
         batch.iter().zip(hosts.iter().cycle()).map(|(&runner, &host)| Placement { runner, host }).collect();
     farm.lab.system(Command::Assign(Assign { placements })).unwrap();
     assert!(!farm.is_placed(batch[0]));
-    let (minutes, _) = outlasts_the_small(&mut farm, "small", batch[0]);
+    let (minutes, _) = run_until_placed(&mut farm, "small", batch[0]);
     assert!(minutes <= 12 && batch.iter().all(|runner| farm.is_placed(*runner)), "{minutes} minutes");
 }
 
 #[test]
-fn a_batch_that_never_fits_keeps_no_room_and_two_do_not_split_a_quota() {
+fn an_oversized_batch_reserves_nothing_and_two_batches_do_not_split_a_quota() {
     let mut farm = Farm::new(1, 8);
     let huge = farm.launch_with("large", 9, |spec| spec.together = true)[0];
     farm.lab.pass(60 * MINUTE);
-    assert!(farm.why(huge).contains("would take only 8"));
+    assert!(farm.explanation(huge).contains("would take only 8"));
     farm.lab.create_project("narrow", 3).unwrap();
     farm.launch("narrow", 1);
     assert_eq!(farm.place().len(), 1);
@@ -236,7 +238,7 @@ fn five_projects_share_three_unequal_hosts_by_their_weights() {
             isolation: None,
         };
         farm.lab.user(Command::UpdateProject(update)).unwrap();
-        // Each has more than it will get; some have larger runners than others.
+        // Each project launches more runners than it can get, and some projects have larger runners than others.
         (0..100 * weight).for_each(|number| _ = farm.launch(project, 1 + number % (1 + at % 3)));
     }
     let (mut started, mut slot_minutes) = (0, [0_u128; 5]);
@@ -257,12 +259,12 @@ fn five_projects_share_three_unequal_hosts_by_their_weights() {
 }
 
 #[test]
-fn the_resource_that_a_project_takes_most_of_is_its_share() {
+fn a_projects_share_is_measured_by_its_dominant_resource() {
     let mut farm = Farm::new(1, 12);
     let quarter = farm.lab.state.hosts().next().unwrap().memory_bytes / 4;
     let heavy = farm.launch_with("large", 12, |spec| spec.memory_bytes = quarter);
     farm.launch_many(12, "small", 1);
-    // Three quarters of the memory against three quarters of the slots.
+    // The shares are equal when one project has three quarters of the memory and the other three quarters of the slots.
     assert_eq!(farm.place().iter().filter(|runner| heavy.contains(runner)).count(), 3);
 }
 
@@ -277,7 +279,7 @@ fn declare(farm: &mut Farm, host: &str, resource: &str, amount: u64) {
 }
 
 #[test]
-fn who_needs_all_of_a_resource_outlasts_those_who_need_one() {
+fn a_runner_that_needs_all_gpus_is_not_starved_by_those_that_need_one() {
     for host in ["h0", ""] {
         let mut farm = Farm::new(1, 100);
         declare(&mut farm, host, "gpu", 4);
@@ -290,7 +292,7 @@ fn who_needs_all_of_a_resource_outlasts_those_who_need_one() {
             farm.place();
             farm.is_placed(large)
         });
-        assert!(waited.is_some_and(|minutes| minutes < 10), "{waited:?}: {}", farm.why(large));
+        assert!(waited.is_some_and(|minutes| minutes < 10), "{waited:?}: {}", farm.explanation(large));
     }
 }
 
@@ -307,14 +309,14 @@ fn a_named_resource_counts_in_the_fair_share_and_for_a_whole_batch() {
         spec.together = true;
     });
     assert!(
-        farm.place().is_empty() && farm.why(batch[0]).contains("would take only 2"),
+        farm.place().is_empty() && farm.explanation(batch[0]).contains("would take only 2"),
         "{}",
-        farm.why(batch[0])
+        farm.explanation(batch[0])
     );
 }
 
 #[test]
-fn of_many_that_fit_nowhere_few_are_looked_at_and_who_fits_behind_them_starts() {
+fn only_a_hundred_infeasible_runners_are_examined_and_a_later_one_is_placed() {
     let mut farm = Farm::new(1, 4);
     farm.lab.checked = false;
     farm.launch_with("small", 1000, |spec| spec.slots = 5);

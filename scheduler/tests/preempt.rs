@@ -1,4 +1,5 @@
-//! Tests preemption: which sessions are parked for which runners, and who gets the freed capacity.
+//! Tests preemption: which sessions are parked (stopped, to continue later) for which runners, and which runner gets the freed capacity.
+//! `Lab` is the `model` crate's test fixture, a state to which commands are applied.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -17,10 +18,10 @@ use stratavore_model::{Command, Exit, HostId, RunnerId, RunnerRecord, RunnerStat
 use stratavore_scheduler::preempt::preemptions;
 use stratavore_scheduler::{View, explain, plan};
 
-const NEEDS: &str = "program:claude";
+const REQUIRED_FEATURE: &str = "program:claude";
 const NOBODY: [RunnerId; 0] = [];
 
-/// One host.
+/// A cluster with one host.
 struct Farm {
     lab: Lab,
     host: HostId,
@@ -31,8 +32,11 @@ impl Farm {
         let mut lab = Lab::new();
         lab.create_project("web", 100).unwrap();
         let host = lab.host("a", slots);
-        lab.as_host(host, Command::NotePrograms(NotePrograms { host, features: vec![NEEDS.into()] }))
-            .unwrap();
+        lab.as_host(
+            host,
+            Command::NotePrograms(NotePrograms { host, features: vec![REQUIRED_FEATURE.into()] }),
+        )
+        .unwrap();
         Self { lab, host }
     }
 
@@ -43,20 +47,21 @@ impl Farm {
     fn launch(&mut self, priority: i32, slots: u32, is_session: bool) -> RunnerId {
         self.lab.pass(1);
         let mut launch = self.lab.launch_command("web", 1);
-        let session = is_session.then(|| Box::new(SessionSpec { needs: NEEDS.into(), ..Default::default() }));
+        let session = is_session
+            .then(|| Box::new(SessionSpec { needs: REQUIRED_FEATURE.into(), ..Default::default() }));
         (launch.spec.priority, launch.spec.slots, launch.spec.session) = (priority, slots, session);
         let id = launch.ids[0];
         self.lab.user(Command::Launch(launch)).unwrap();
         id
     }
 
-    fn idle(&mut self, priority: i32, slots: u32) -> RunnerId {
+    fn start_idle_session(&mut self, priority: i32, slots: u32) -> RunnerId {
         let id = self.launch(priority, slots, true);
         assert_eq!(self.place(), [id]);
         id
     }
 
-    /// Returns the placed runners; sessions are idle afterwards.
+    /// Places waiting runners and reports them as running, with their sessions idle. Returns the placed runners.
     fn place(&mut self) -> Vec<RunnerId> {
         let assign = plan(&View::of(&self.lab.state), self.lab.now).assign;
         let placements = assign.iter().map(|&(runner, host)| Placement { runner, host }).collect();
@@ -68,13 +73,13 @@ impl Farm {
                 self.lab
                     .as_node(Command::JoinSession(JoinSession { session: spec.id, epoch, after: None }))
                     .unwrap();
-                self.note(id, |summary| summary.activity = "idle".into());
+                self.update_summary(id, |summary| summary.activity = "idle".into());
             }
         }
         assign.into_iter().map(|(runner, _)| runner).collect()
     }
 
-    fn note(&mut self, id: RunnerId, change: impl FnOnce(&mut Summary)) {
+    fn update_summary(&mut self, id: RunnerId, change: impl FnOnce(&mut Summary)) {
         let (runner, host) = (self.runner(id), self.host);
         let session = session::of_runner(&self.lab.state, &runner).unwrap();
         let mut summary = Summary { tree: "/srv".into(), ..session.summary.clone() };
@@ -83,7 +88,7 @@ impl Farm {
         self.lab.as_host(host, Command::NoteSessions(NoteSessions { host, notes })).unwrap();
     }
 
-    /// Who is parked now.
+    /// Applies the scheduler's preemptions, and returns their victims.
     fn preempt_now(&mut self) -> Vec<RunnerId> {
         let mut victims = Vec::new();
         for preempt in preemptions(&View::of(&self.lab.state), self.lab.now) {
@@ -93,6 +98,7 @@ impl Farm {
         victims
     }
 
+    /// Waits until idle sessions have been quiet long enough to be parked, and then preempts.
     fn preempt(&mut self) -> Vec<RunnerId> {
         self.lab.pass(QUIET_MS);
         self.preempt_now()
@@ -104,7 +110,7 @@ impl Farm {
         self.lab.report(self.host, vec![ended]).unwrap();
     }
 
-    fn budget(&mut self, amount: u64) {
+    fn set_budget(&mut self, amount: u64) {
         let since = self.lab.state.now();
         let (scope, time_zone, window) =
             (GLOBAL.into(), "UTC".into(), Window { since, until: since.plus(3_600_000) });
@@ -120,15 +126,15 @@ impl Farm {
         self.lab.user(Command::SetBudget(set)).unwrap();
     }
 
-    fn why(&self, id: RunnerId) -> String {
+    fn explanation(&self, id: RunnerId) -> String {
         explain(&View::of(&self.lab.state), id, self.lab.now).unwrap().summary
     }
 }
 
 #[test]
-fn the_youngest_of_the_lowest_priority_goes_and_no_more_while_it_is_on_its_way() {
+fn the_youngest_session_of_the_lowest_priority_is_parked_and_only_one_per_runner() {
     let mut farm = Farm::new(4);
-    let [old, young, higher, _equal] = [-2, -2, -1, 0].map(|priority| farm.idle(priority, 1));
+    let [old, young, higher, _equal] = [-2, -2, -1, 0].map(|priority| farm.start_idle_session(priority, 1));
     for expected in [&[young][..], &[old], &[higher], &[]] {
         farm.launch(0, 1, false);
         assert_eq!(farm.preempt(), expected);
@@ -139,29 +145,29 @@ fn the_youngest_of_the_lowest_priority_goes_and_no_more_while_it_is_on_its_way()
 #[test]
 fn one_large_victim_is_better_than_two_small_ones() {
     let mut farm = Farm::new(4);
-    let [large, ..] = [2, 1, 1].map(|slots| farm.idle(0, slots));
+    let [large, ..] = [2, 1, 1].map(|slots| farm.start_idle_session(0, slots));
     farm.launch(1, 2, false);
     assert_eq!(farm.preempt(), [large]);
 }
 
 #[test]
-fn commands_tasks_turns_and_what_somebody_uses_are_left_alone() {
+fn plain_commands_tasks_and_attached_or_working_sessions_are_not_parked() {
     let mut farm = Farm::new(4);
     farm.launch(-9, 1, false);
     farm.place();
-    let [task, attached, working] = [(); 3].map(|()| farm.idle(-9, 1));
-    farm.note(task, |summary| summary.task = true);
-    farm.note(attached, |summary| summary.attached = true);
-    farm.note(working, |summary| summary.activity = "working".into());
+    let [task, attached, working] = [(); 3].map(|()| farm.start_idle_session(-9, 1));
+    farm.update_summary(task, |summary| summary.task = true);
+    farm.update_summary(attached, |summary| summary.attached = true);
+    farm.update_summary(working, |summary| summary.activity = "working".into());
     let urgent = farm.launch(9, 1, false);
     assert_eq!(farm.preempt(), NOBODY);
     assert!(
-        farm.why(urgent).ends_with("web-4 on a is to be parked for it between turns"),
+        farm.explanation(urgent).ends_with("web-4 on a is to be parked for it between turns"),
         "{}",
-        farm.why(urgent)
+        farm.explanation(urgent)
     );
 
-    farm.note(working, |summary| summary.activity = "idle".into());
+    farm.update_summary(working, |summary| summary.activity = "idle".into());
     farm.lab.pass(QUIET_MS);
     let planned = preemptions(&View::of(&farm.lab.state), farm.lab.now).swap_remove(0);
     farm.lab.user(Command::UseTerminal(UseTerminal { runner: working, how: "send".into() })).unwrap();
@@ -170,13 +176,13 @@ fn commands_tasks_turns_and_what_somebody_uses_are_left_alone() {
 }
 
 #[test]
-fn the_room_goes_to_whom_it_was_made_for_and_who_comes_back_stays_for_a_while() {
+fn freed_capacity_goes_to_the_preempting_runner_and_resumed_sessions_are_protected() {
     let mut farm = Farm::new(2);
-    let [one, other] = [(); 2].map(|()| farm.idle(0, 1));
+    let [one, other] = [(); 2].map(|()| farm.start_idle_session(0, 1));
     let urgent = farm.launch(5, 2, false);
     assert_eq!(farm.preempt(), [one, other]);
-    assert_eq!(farm.why(urgent), "preempting: web-1, web-2 on a are being parked for it");
-    assert!(farm.why(one).ends_with("to be parked: preempted for web-3"));
+    assert_eq!(farm.explanation(urgent), "preempting: web-1, web-2 on a are being parked for it");
+    assert!(farm.explanation(one).ends_with("to be parked: preempted for web-3"));
     farm.end(one, "parked");
     assert_eq!((farm.place(), farm.preempt()), (vec![], vec![]), "half of the room is free, and kept");
     farm.end(other, "parked");
@@ -190,15 +196,15 @@ fn the_room_goes_to_whom_it_was_made_for_and_who_comes_back_stays_for_a_while() 
     assert_eq!(farm.preempt(), [other]);
     farm.lab.kill(&[other], false).unwrap();
     farm.end(other, "parked");
-    assert!(!farm.runner(other).is_live(), "a person's wish counts");
+    assert!(!farm.runner(other).is_live(), "a killed session does not resume");
 }
 
 #[test]
-fn who_waits_for_a_budget_goes_first_and_at_once_and_is_not_placed_before_it_has_room() {
+fn a_session_without_budget_is_parked_first_and_resumes_only_with_budget() {
     let mut farm = Farm::new(2);
-    let (blocked, _idle) = (farm.idle(9, 1), farm.idle(-9, 1));
+    let (blocked, _idle) = (farm.start_idle_session(9, 1), farm.start_idle_session(-9, 1));
     farm.lab.pass(QUIET_MS);
-    farm.budget(99);
+    farm.set_budget(99);
     let (runner, host) = (farm.runner(blocked), farm.host);
     let (project, account, totals, limits) = Default::default();
     let ask = Some(Ask { next: Cost { tokens: 100, micro_usd: 0 }, ..Ask::default() });
@@ -215,7 +221,7 @@ fn who_waits_for_a_budget_goes_first_and_at_once_and_is_not_placed_before_it_has
         closed: false,
     };
     farm.lab.as_host(host, Command::ChargeUsage(ChargeUsage { host, reports: vec![report] })).unwrap();
-    farm.note(blocked, |summary| summary.activity = "parked".into());
+    farm.update_summary(blocked, |summary| summary.activity = "parked".into());
     let waiting = farm.launch(0, 1, false);
     assert_eq!(farm.preempt_now(), [blocked]);
     farm.end(blocked, "parked");
@@ -223,33 +229,36 @@ fn who_waits_for_a_budget_goes_first_and_at_once_and_is_not_placed_before_it_has
     farm.end(waiting, "exited");
     assert_eq!(farm.place(), NOBODY);
     assert!(farm.lab.assign(blocked, host).unwrap_err().contains("budget"));
-    farm.budget(100);
+    farm.set_budget(100);
     assert_eq!(farm.place(), [blocked]);
 }
 
 #[test]
 fn a_session_ended_for_memory_waits_for_the_pressure_to_end_and_gives_up_after_four_kills() {
     let mut farm = Farm::new(1);
-    let (id, host) = (farm.idle(0, 1), farm.host);
+    let (id, host) = (farm.start_idle_session(0, 1), farm.host);
     farm.end(id, "memory_pressure");
-    assert_eq!(farm.why(id), "parked: memory ran short on a; it goes on in 8 s, on a host that has memory");
+    assert_eq!(
+        farm.explanation(id),
+        "parked: memory ran short on a; it goes on in 8 s, on a host that has memory"
+    );
     farm.lab.pass(8000);
     for (memory, placed) in [(true, &[][..]), (false, &[id])] {
         farm.lab.as_host(host, Command::NotePressure(NotePressure { host, memory })).unwrap();
         assert_eq!(farm.place(), placed);
     }
-    let goes_on = [(); 4].map(|()| {
+    let restarted = [(); 4].map(|()| {
         farm.end(id, "oom");
         farm.lab.pass(300_000);
         farm.place() == [id]
     });
-    assert_eq!(goes_on, [true, true, true, false]);
+    assert_eq!(restarted, [true, true, true, false]);
 }
 
 #[test]
-fn nobody_is_parked_for_a_runner_that_a_quota_holds_back() {
+fn no_session_is_parked_for_a_runner_that_a_quota_blocks() {
     let mut farm = Farm::new(2);
-    let [_, young] = [(); 2].map(|()| farm.idle(0, 1));
+    let [_, young] = [(); 2].map(|()| farm.start_idle_session(0, 1));
     farm.launch(5, 1, false);
     for (runners, expected) in [(2, &[][..]), (3, &[young])] {
         let (project, cpu_milli, memory_bytes, configured) = Default::default();

@@ -1,5 +1,6 @@
-//! Property tests over random clusters: plans are feasible, complete, deterministic, accepted by apply, and consistent with the
-//! explanations.
+//! Tests of plans. Property tests over random clusters check that plans are feasible, complete and deterministic, that no placement is
+//! refused, and that explanations agree with them. Example tests follow. `Lab` is the `model` crate's test fixture, a state to which
+//! commands are applied. A runner is *admitted* when it counts toward its project's limit on runners.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -19,16 +20,16 @@ use stratavore_model::{
 use stratavore_scheduler::{Plan, Policy, View, explain, plan, plan_speculatively};
 
 #[derive(Debug, Clone)]
-struct HostIs {
+struct HostSpec {
     slots: u32,
     zone: u8,
     cordoned: bool,
     ready: bool,
-    away: bool,
+    is_unreachable: bool,
 }
 
 #[derive(Debug, Clone)]
-struct Wish {
+struct Request {
     project: u8,
     count: usize,
     slots: u32,
@@ -39,19 +40,26 @@ struct Wish {
     after_ms: u64,
 }
 
-fn hosts() -> impl Strategy<Value = Vec<HostIs>> {
+fn hosts() -> impl Strategy<Value = Vec<HostSpec>> {
     let flag = || prop::bool::weighted(0.15);
-    let host = (1..8u32, 0..3u8, flag(), prop::bool::weighted(0.9), flag())
-        .prop_map(|(slots, zone, cordoned, ready, away)| HostIs { slots, zone, cordoned, ready, away });
+    let host = (1..8u32, 0..3u8, flag(), prop::bool::weighted(0.9), flag()).prop_map(
+        |(slots, zone, cordoned, ready, is_unreachable)| HostSpec {
+            slots,
+            zone,
+            cordoned,
+            ready,
+            is_unreachable,
+        },
+    );
     prop::collection::vec(host, 0..8)
 }
 
-fn wishes() -> impl Strategy<Value = Vec<Wish>> {
+fn requests() -> impl Strategy<Value = Vec<Request>> {
     let option = |max: u8| prop::option::weighted(0.25, 0..max);
     let cpu = prop_oneof![3 => Just(0u32), 1 => 500..3000u32];
     let memory = prop_oneof![3 => Just(0u64), 1 => 100..600u64];
-    let wish = (0..4u8, 1..4usize, 1..4u32, cpu, memory, option(3), option(8), 0..100_000u64).prop_map(
-        |(project, count, slots, cpu_milli, memory_mib, zone, pinned, after_ms)| Wish {
+    let request = (0..4u8, 1..4usize, 1..4u32, cpu, memory, option(3), option(8), 0..100_000u64).prop_map(
+        |(project, count, slots, cpu_milli, memory_mib, zone, pinned, after_ms)| Request {
             project,
             count,
             slots,
@@ -62,10 +70,10 @@ fn wishes() -> impl Strategy<Value = Vec<Wish>> {
             after_ms,
         },
     );
-    prop::collection::vec(wish, 0..25)
+    prop::collection::vec(request, 0..25)
 }
 
-fn build(hosts: &[HostIs], wishes: &[Wish]) -> Lab {
+fn build(hosts: &[HostSpec], requests: &[Request]) -> Lab {
     let mut lab = Lab::new();
     lab.checked = false;
     for (at, host) in hosts.iter().enumerate() {
@@ -74,23 +82,23 @@ fn build(hosts: &[HostIs], wishes: &[Wish]) -> Lab {
         let set = [("zone".to_owned(), host.zone.to_string())].into();
         lab.user(Command::LabelHost(LabelHost { host: name.clone(), set, remove: vec![] })).unwrap();
         lab.cordon(&name, host.cordoned).unwrap();
-        if host.ready && host.away {
+        if host.ready && host.is_unreachable {
             lab.unreachable(id).unwrap();
         }
     }
     for project in 0..4 {
         lab.create_project(&format!("p{project}"), 3 + 4 * project).unwrap();
     }
-    for wish in wishes {
-        lab.pass(wish.after_ms);
-        let mut launch: Launch = lab.launch_command(&format!("p{}", wish.project), wish.count);
-        launch.spec.slots = wish.slots;
-        launch.spec.cpu_milli = wish.cpu_milli;
-        launch.spec.memory_bytes = wish.memory_mib << 20;
-        if let Some(zone) = wish.zone {
+    for request in requests {
+        lab.pass(request.after_ms);
+        let mut launch: Launch = lab.launch_command(&format!("p{}", request.project), request.count);
+        launch.spec.slots = request.slots;
+        launch.spec.cpu_milli = request.cpu_milli;
+        launch.spec.memory_bytes = request.memory_mib << 20;
+        if let Some(zone) = request.zone {
             launch.spec.labels.insert("zone".into(), zone.to_string());
         }
-        if let Some(pinned) = wish.pinned.filter(|at| usize::from(*at) < hosts.len()) {
+        if let Some(pinned) = request.pinned.filter(|at| usize::from(*at) < hosts.len()) {
             launch.spec.host = format!("h{pinned}");
         }
         lab.user(Command::Launch(launch)).unwrap();
@@ -110,7 +118,7 @@ fn commit(lab: &mut Lab, plan: &Plan) -> (usize, usize) {
     }
 }
 
-/// Places one after the other with the model's own predicates and counts what each host would carry.
+/// Checks each placement in turn with the `model` crate's own rules, and returns the resulting load of each host.
 fn loads_after(lab: &Lab, plan: &Plan) -> BTreeMap<HostId, HostLoad> {
     let mut loads: BTreeMap<_, _> = lab.state.hosts().map(|h| (h.id, lab.state.host_load(h.id))).collect();
     for (runner, host) in &plan.assign {
@@ -136,17 +144,17 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 128, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_plan_is_feasible_complete_and_taken(hosts in hosts(), wishes in wishes(), policy in policies()) {
-        let mut lab = build(&hosts, &wishes);
+    fn a_plan_is_feasible_complete_and_accepted(hosts in hosts(), requests in requests(), policy in policies()) {
+        let mut lab = build(&hosts, &requests);
         let plan = planned(&lab, policy);
         let loads = loads_after(&lab, &plan);
         // Every queued runner was considered exactly once, unless every slot is taken.
         let admitted = |id: &RunnerId| lab.state.runner(*id).unwrap().admitted;
         let placed = plan.assign.iter().map(|(id, _)| *id).filter(admitted);
-        let looked_at: Vec<RunnerId> = placed.chain(plan.unplaced.iter().map(|u| u.runner)).collect();
+        let examined: Vec<RunnerId> = placed.chain(plan.unplaced.iter().map(|u| u.runner)).collect();
         let queue: BTreeSet<_> = lab.state.queue().collect();
-        let once: BTreeSet<_> = looked_at.iter().copied().collect();
-        prop_assert_eq!(looked_at.len(), once.len());
+        let once: BTreeSet<_> = examined.iter().copied().collect();
+        prop_assert_eq!(examined.len(), once.len());
         if plan.full {
             let free = lab.state.placeable().map(|(host, _)| host.slots.saturating_sub(loads[&host.id].slots));
             prop_assert_eq!(free.sum::<u32>(), 0);
@@ -167,25 +175,25 @@ proptest! {
         for host in lab.state.hosts() {
             prop_assert_eq!(invariant::check_placed(&lab.state, host.id), vec![]);
         }
-        // By then the reservation may be on another host.
+        // With a reservation, a second plan may reserve a different host and so free capacity on the first.
         prop_assert!(!plan.kept.is_empty() || planned(&lab, policy).assign.is_empty(), "a second plan finds nothing");
     }
 
     #[test]
-    fn the_same_view_gives_the_same_plan(hosts in hosts(), wishes in wishes(), policy in policies()) {
-        let lab = build(&hosts, &wishes);
+    fn the_same_view_gives_the_same_plan(hosts in hosts(), requests in requests(), policy in policies()) {
+        let lab = build(&hosts, &requests);
         let again = stratavore_model::State::from_rows(lab.state.rows());
         let other = plan(&View::of(&again).with_policy(policy), lab.now);
         prop_assert_eq!(planned(&lab, policy), other);
     }
 
     #[test]
-    fn explain_says_what_plan_does(hosts in hosts(), wishes in wishes(), policy in policies()) {
-        let mut lab = build(&hosts, &wishes);
+    fn explanations_agree_with_the_plan(hosts in hosts(), requests in requests(), policy in policies()) {
+        let mut lab = build(&hosts, &requests);
         let mut plan = planned(&lab, policy);
         let view = View::of(&lab.state).with_policy(policy);
         if let Some((runner, host)) = plan.assign.first().filter(|_| plan.kept.is_empty()) {
-            // The first runner placed saw the hosts as they are, so it got the best one.
+            // The first runner was placed before the plan changed any load, so it must have got the best host.
             let explained = explain(&view, *runner, lab.now).unwrap();
             prop_assert!(explained.hosts[0].feasible);
             let chosen = explained.hosts.iter().find(|verdict| verdict.host == *host).unwrap();
@@ -213,7 +221,8 @@ proptest! {
     }
 }
 
-/// Hosts `h0`, `h1`, … with so many slots each, one project per entry of `wanted`, launched in that order.
+/// A cluster with hosts `h0`, `h1`, … that have these numbers of slots, and projects `p0`, `p1`, … that have launched the numbers of
+/// runners in `wanted`.
 fn farm(slots: &[u32], wanted: &[usize]) -> Lab {
     let mut lab = Lab::new();
     for (at, slots) in slots.iter().enumerate() {
@@ -247,8 +256,8 @@ fn spread_evens_out_and_bin_pack_fills_up() {
 }
 
 #[test]
-fn projects_share_what_is_short() {
-    // The first project came first with many; the second one's few do not wait behind all of them.
+fn projects_share_scarce_slots_equally() {
+    // The first project launched many runners first. The second project's few do not wait behind all of them.
     let lab = farm(&[6], &[20, 3]);
     let plan = planned(&lab, Policy::Spread);
     let of = |project: &str| {
@@ -269,14 +278,14 @@ fn within_a_project_the_oldest_goes_first() {
 }
 
 #[test]
-fn long_waiting_beats_a_small_share() {
+fn a_starved_project_goes_before_one_with_a_smaller_share() {
     let mut lab = farm(&[3], &[1, 0]);
     let plan = planned(&lab, Policy::Spread);
     commit(&mut lab, &plan);
-    let patient = lab.launch("p0", 1)[0];
+    let long_waiting = lab.launch("p0", 1)[0];
     lab.pass(30 * 60_000);
     lab.launch("p1", 2);
-    assert_eq!(planned(&lab, Policy::Spread).assign[0].0, patient);
+    assert_eq!(planned(&lab, Policy::Spread).assign[0].0, long_waiting);
 }
 
 #[test]
@@ -291,7 +300,7 @@ fn a_plan_fits_into_one_entry_and_says_that_there_is_more() {
 }
 
 #[test]
-fn one_that_fits_nowhere_holds_nobody_up() {
+fn a_runner_that_fits_nowhere_does_not_block_others() {
     let mut lab = farm(&[4], &[0]);
     let mut huge = lab.launch_command("p0", 1);
     huge.spec.slots = 99;
@@ -302,7 +311,7 @@ fn one_that_fits_nowhere_holds_nobody_up() {
 }
 
 #[test]
-fn what_no_host_would_take_does_not_use_the_quota_up() {
+fn runners_that_fit_nowhere_do_not_use_up_the_quota() {
     let mut lab = farm(&[4], &[0]);
     lab.set_quota("p0", 2).unwrap();
     let mut huge = lab.launch_command("p0", 2);
@@ -319,7 +328,7 @@ fn what_no_host_would_take_does_not_use_the_quota_up() {
 }
 
 #[test]
-fn a_full_cluster_costs_no_look_at_its_queue() {
+fn a_full_cluster_does_not_examine_its_queue() {
     let mut lab = farm(&[2], &[5]);
     let plan = planned(&lab, Policy::Spread);
     assert_eq!((plan.assign.len(), plan.unplaced.len(), plan.full, plan.more), (2, 0, true, false));
@@ -329,7 +338,7 @@ fn a_full_cluster_costs_no_look_at_its_queue() {
 }
 
 #[test]
-fn places_planned_ahead_are_those_of_the_loop_and_never_jump_the_queue() {
+fn speculative_placements_match_the_plan_and_never_skip_the_queue() {
     let mut lab = farm(&[3, 1], &[0]);
     let launch = lab.launch_command("p0", 5);
     let ahead = |lab: &Lab, count| {
@@ -344,7 +353,7 @@ fn places_planned_ahead_are_those_of_the_loop_and_never_jump_the_queue() {
 }
 
 #[test]
-fn a_back_off_is_waited_out_explained_and_holds_nobody_up() {
+fn a_restart_backoff_is_respected_explained_and_blocks_no_other_runner() {
     let mut lab = farm(&[4], &[0]);
     lab.create_project("web", 5).unwrap();
     let host = lab.state.hosts().next().unwrap().id;
@@ -371,12 +380,12 @@ fn a_back_off_is_waited_out_explained_and_holds_nobody_up() {
     let plan = planned(&lab, Policy::Spread);
     assert_eq!(plan.assign, [(runner, host)]);
     assert_eq!(commit(&mut lab, &plan), (1, 0));
-    let said = "restart 1 of 3 by its policy, the start before exited with 7";
-    assert!(summary(&lab).ends_with(said), "{}", summary(&lab));
+    let expected = "restart 1 of 3 by its policy, the start before exited with 7";
+    assert!(summary(&lab).ends_with(expected), "{}", summary(&lab));
 }
 
 #[test]
-fn where_starts_fail_nobody_is_sent_who_can_go_elsewhere() {
+fn runners_avoid_a_host_on_which_starts_fail() {
     let mut lab = farm(&[9, 4], &[0]);
     lab.create_project("web", 9).unwrap();
     let [bad, good] = ["h0", "h1"].map(|name| lab.state.host_named(&name.parse().unwrap()).unwrap().id);
@@ -403,7 +412,7 @@ fn where_starts_fail_nobody_is_sent_who_can_go_elsewhere() {
 }
 
 #[test]
-fn explanations_name_the_reason_and_the_way_out() {
+fn explanations_name_the_reason() {
     let mut lab = farm(&[1], &[2]);
     lab.set_quota("p0", 2).unwrap();
     let waiting = lab.launch("p0", 1)[0];
@@ -425,9 +434,10 @@ fn explanations_name_the_reason_and_the_way_out() {
     assert_eq!(explain(&View::of(&lab.state), unknown, lab.now), None);
 }
 
-/// The plan holds back the same runners as apply after a recovery; otherwise the leader would propose them forever.
+/// After a restore, a runner may still be running on a host that has not reported yet, so its placement is refused (rule P30 in
+/// docs/protocol.md). The plan must leave out the same runners, or the leader would propose them forever.
 #[test]
-fn p30_a_plan_places_nothing_that_may_live_on_a_host_that_has_not_listed() {
+fn p30_a_plan_places_nothing_that_may_run_on_a_host_that_has_not_reported() {
     let mut lab = farm(&[4, 4], &[0]);
     let host = lab.state.host_named(&"h0".parse().unwrap()).unwrap().id;
     let runner = lab.launch("p0", 1)[0];
@@ -436,14 +446,14 @@ fn p30_a_plan_places_nothing_that_may_live_on_a_host_that_has_not_listed() {
     let raise = RaiseIncarnation { n: 2, nonce: [9; 16], reason: "restore".into() };
     lab.system(Command::RaiseIncarnation(raise)).unwrap();
     lab.connect(host, "boot-h0", 2, vec![]);
-    // It has a new position in the queue now, after the recovery.
+    // The restart gives the runner a queue position after the restore.
     lab.restart(runner).unwrap();
     assert!(lab.assign(runner, host).is_err(), "apply waits for the other host's list");
     assert_eq!(planned(&lab, Policy::Spread).assign, []);
 }
 
 #[test]
-fn p30_what_is_from_before_waits_while_forgotten_hosts_may_turn_up_and_says_so() {
+fn p30_runners_from_before_a_restore_wait_for_unknown_hosts_and_explain_says_so() {
     let mut lab = farm(&[4], &[0]);
     let host = lab.state.host_named(&"h0".parse().unwrap()).unwrap().id;
     let old = lab.launch("p0", 1)[0];

@@ -1,4 +1,5 @@
-//! Quotas in plans: apply accepts everything that is planned, shares stay fair, and no runner starves.
+//! Tests quotas in plans: no planned placement is refused, shares stay fair, and no runner starves. `Lab` is the `model` crate's test
+//! fixture, a state to which commands are applied.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -15,7 +16,7 @@ use stratavore_scheduler::{View, explain, plan};
 const MINUTE: u64 = 60_000;
 const UNIT: u64 = 16 << 20;
 
-/// Hosts with room to spare, and a global quota of so many units of memory.
+/// A cluster with ample hosts, and a global memory quota that is counted in multiples of [`UNIT`].
 struct Farm {
     lab: Lab,
     running: VecDeque<(RunnerId, HostId)>,
@@ -48,7 +49,7 @@ impl Farm {
         planned.into_iter().map(|(runner, _)| runner).collect()
     }
 
-    /// A minute later the oldest has ended.
+    /// Advances the time by a minute, and ends the oldest running runner.
     fn end_one(&mut self) {
         self.lab.pass(MINUTE);
         let (runner, host) = self.running.pop_front().unwrap();
@@ -78,7 +79,7 @@ fn a_project_that_comes_later_gets_its_half_of_a_global_quota_at_once() {
 }
 
 #[test]
-fn what_gets_free_is_kept_for_a_large_runner_or_a_batch_that_has_waited_long() {
+fn freed_quota_is_reserved_for_a_large_runner_or_batch_that_has_waited_long() {
     for (count, units) in [(1, 4), (4, 1)] {
         let mut farm = Farm::new(4);
         let small = farm.launch("web", 40, 1, false);

@@ -1,9 +1,9 @@
-//! Combines waiting proposals into one Raft log entry, so that logging, replication, apply and replies are paid once for all of them.
-//! Rule numbers (P7, P23) refer to docs/protocol.md.
+//! Combines waiting proposals into one Raft log entry, so that the cost of logging, replicating and applying an entry is paid once for
+//! all of them. The leader sends its own proposals through this module.
 //!
-//! An entry is *in flight* from when it is sent until its result is known. While none is in flight, a proposal is sent at once. While
-//! one is, a second is sent only when half of the recent peak number of callers are waiting, or enough to fill a batch: many small
-//! entries would cost more than they gain.
+//! An entry is *in flight* from when it is sent until its result is known. If no entry is in flight, a proposal is sent at once. If one
+//! is in flight, a second entry is sent only when enough proposals are waiting: half of the recent peak number of callers, or a full
+//! batch. Many small entries would cost more than they gain.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,22 +19,23 @@ use crate::client::core::{Core, Written};
 use crate::client::handle::Applied;
 use crate::client::propose::applied_reply;
 use crate::error::ProposeError;
-use crate::record::{batch_of, encode_batch};
+use crate::record::{empty_batch, encode_batch};
 use crate::types::Command;
 
 /// Maximum entries in flight, not counting those that bypass batching. With two, one can be synced to disk while the previous one is
 /// being applied.
 const IN_FLIGHT_MAX: usize = 2;
 
-/// Maximum proposals per entry, well below the model's own limit: the reply to the first waits for the last.
+/// Maximum proposals per entry. It is well below the limit of the `model` crate, because no caller gets its reply until the whole entry
+/// is applied.
 const BATCH_PROPOSALS_MAX: usize = 256;
 
-/// Maximum total size of the proposals in a batch. It is a quarter of the 1 MiB limit of an entry (P23), which leaves ample room, and
-/// larger than any proposal that is batched, so the first waiting one always fits.
+/// Maximum total size of the proposals in a batch: a quarter of the 1 MiB limit of an entry (rule P23 in docs/protocol.md). It is larger
+/// than any proposal that is batched, so the first waiting proposal always fits.
 const BATCH_BYTES_MAX: usize = 256 << 10;
 
 /// Proposals of this size or more bypass batching: they would gain nothing and delay others.
-const ALONE_BYTES_MIN: usize = 32 << 10;
+const UNBATCHED_BYTES_MIN: usize = 32 << 10;
 
 type ProposeResult = Result<Applied, ProposeError>;
 
@@ -50,45 +51,46 @@ pub(crate) struct Batcher {
 #[derive(Default)]
 struct OpenBatch {
     /// The number of entries in flight.
-    underway: usize,
+    in_flight: usize,
     waiting: VecDeque<Proposal>,
     /// Counts proposals that are waiting or in flight.
     concurrency: Concurrency,
 }
 
 impl OpenBatch {
-    /// Registers a caller; returns whether its proposal may be sent immediately, alone.
-    fn arrived(&mut self) -> bool {
-        self.concurrency.arrived();
-        let alone = self.underway == 0;
-        self.underway += usize::from(alone);
+    /// Counts a new caller. Returns true if nothing is in flight: the caller then sends its proposal at once, as an entry of its own.
+    fn add_caller(&mut self) -> bool {
+        self.concurrency.add_caller();
+        let alone = self.in_flight == 0;
+        self.in_flight += usize::from(alone);
         alone
     }
 
-    /// Removes and returns the proposals to send now as one entry, and counts that entry as in flight. Returns none if an entry is not
-    /// worthwhile yet; this is checked again whenever a proposal arrives or an entry completes.
+    /// Removes and returns the proposals to send now as one entry, and counts that entry as in flight. The result is empty if too few are
+    /// waiting. The batcher calls this whenever a proposal arrives or an entry completes.
     fn take_ready(&mut self) -> Vec<Proposal> {
-        let share = self.concurrency.share(IN_FLIGHT_MAX).min(BATCH_PROPOSALS_MAX);
-        let due = self.underway == 0 || (self.underway < IN_FLIGHT_MAX && self.waiting.len() >= share);
+        let batch_size_min = self.concurrency.callers_per_batch(IN_FLIGHT_MAX).min(BATCH_PROPOSALS_MAX);
+        let due =
+            self.in_flight == 0 || (self.in_flight < IN_FLIGHT_MAX && self.waiting.len() >= batch_size_min);
         let to_send = if due { take_batch(&mut self.waiting) } else { Vec::new() };
-        self.underway += usize::from(!to_send.is_empty());
+        self.in_flight += usize::from(!to_send.is_empty());
         to_send
     }
 
     /// Records that an entry with `proposal_count` proposals has completed.
-    fn ended(&mut self, proposal_count: usize) {
-        self.underway -= 1;
-        self.concurrency.left(proposal_count);
+    fn complete_entry(&mut self, proposal_count: usize) {
+        self.in_flight -= 1;
+        self.concurrency.remove_callers(proposal_count);
     }
 }
 
 struct Proposal {
     entry: Entry,
     bytes: Bytes,
-    answer: oneshot::Sender<ProposeResult>,
+    reply_channel: oneshot::Sender<ProposeResult>,
 }
 
-/// One of the [`IN_FLIGHT_MAX`] slots, and how many proposals it holds; dropping it lets waiting proposals be sent.
+/// Stands for one of the at most [`IN_FLIGHT_MAX`] entries in flight. Dropping it marks the entry as complete, and may send the next one.
 struct InFlightSlot {
     batcher: Batcher,
     proposal_count: usize,
@@ -98,7 +100,7 @@ impl Drop for InFlightSlot {
     fn drop(&mut self) {
         let to_send = {
             let mut open_batch = self.batcher.lock();
-            open_batch.ended(self.proposal_count);
+            open_batch.complete_entry(self.proposal_count);
             open_batch.take_ready()
         };
         self.batcher.send(to_send);
@@ -125,18 +127,19 @@ impl Batcher {
         self.open_batch.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Replicates an entry; on the leader only. Three kinds bypass batching: a large entry, one that is already a batch, and one that
-    /// is valid in one Raft term only, because that term is checked for the log entry as a whole (P7).
+    /// Replicates an entry, and fails unless this node is the leader. Three kinds of entry bypass batching: a large entry, a batch, and
+    /// an entry with `term` set. The last kind is valid only in that Raft term, and the term is checked for a log entry as a whole (rule
+    /// P7).
     pub(crate) async fn write(&self, entry: Entry, bytes: Bytes) -> ProposeResult {
         let unbatchable = entry.term.is_some() || matches!(entry.command, ModelCommand::Batch(_));
-        if unbatchable || bytes.len() >= ALONE_BYTES_MIN {
+        if unbatchable || bytes.len() >= UNBATCHED_BYTES_MIN {
             return self.write_alone(entry, bytes).await;
         }
         match self.slot_or_enqueue(entry, bytes) {
             Ok((_slot, entry, bytes)) => self.write_alone(entry, bytes).await,
             // The sender is only dropped unused when the runtime shuts down.
-            Err(answer) => {
-                answer.await.unwrap_or_else(|_| Err(ProposeError::Stopped("shutting down".into())))
+            Err(reply_channel) => {
+                reply_channel.await.unwrap_or_else(|_| Err(ProposeError::Stopped("shutting down".into())))
             }
         }
     }
@@ -148,13 +151,13 @@ impl Batcher {
         entry: Entry,
         bytes: Bytes,
     ) -> Result<(InFlightSlot, Entry, Bytes), oneshot::Receiver<ProposeResult>> {
-        let (answer, waiter) = oneshot::channel();
+        let (reply_channel, waiter) = oneshot::channel();
         let to_send = {
             let mut open_batch = self.lock();
-            if open_batch.arrived() {
+            if open_batch.add_caller() {
                 return Ok((InFlightSlot { batcher: self.clone(), proposal_count: 1 }, entry, bytes));
             }
-            open_batch.waiting.push_back(Proposal { entry, bytes, answer });
+            open_batch.waiting.push_back(Proposal { entry, bytes, reply_channel });
             open_batch.take_ready()
         };
         self.send(to_send);
@@ -179,23 +182,23 @@ impl Batcher {
     /// Writes proposals taken from the queue, as a batch if there are several, and answers their callers.
     async fn write_queued(self, slot: InFlightSlot, mut proposals: Vec<Proposal>) {
         // Skip proposals whose callers gave up before the write.
-        proposals.retain(|proposal| !proposal.answer.is_closed());
+        proposals.retain(|proposal| !proposal.reply_channel.is_closed());
         if proposals.len() > 1 {
             return self.write_batch(slot, proposals).await;
         }
-        for Proposal { entry, bytes, answer } in proposals {
-            drop(answer.send(self.write_alone(entry, bytes).await));
+        for Proposal { entry, bytes, reply_channel } in proposals {
+            drop(reply_channel.send(self.write_alone(entry, bytes).await));
         }
     }
 
     /// Writes several proposals as one batch entry, and gives each caller its own reply or the common error.
     async fn write_batch(self, slot: InFlightSlot, proposals: Vec<Proposal>) {
         let newest = proposals.iter().map(|proposal| proposal.entry.at).max().unwrap_or_default();
-        let at = self.core.stamp().unwrap_or(newest);
+        let at = self.core.clock_time().unwrap_or(newest);
         let bytes = encode_batch(at, proposals.iter().map(|proposal| &proposal.bytes));
         let (entries, waiters): (Vec<_>, Vec<_>) =
-            proposals.into_iter().map(|proposal| (proposal.entry, proposal.answer)).unzip();
-        let entry = Entry { command: ModelCommand::Batch(entries), ..batch_of(at) };
+            proposals.into_iter().map(|proposal| (proposal.entry, proposal.reply_channel)).unzip();
+        let entry = Entry { command: ModelCommand::Batch(entries), ..empty_batch(at) };
         let written = self.core.write(Command { bytes, decoded: Some(Arc::new(entry)) }).await;
         // Free the slot first, so that the next entry need not wait until these callers are answered.
         drop(slot);
@@ -228,12 +231,12 @@ mod tests {
     fn arrive(open_batch: &mut OpenBatch, callers: usize) -> Vec<usize> {
         let mut to_send = Vec::new();
         for _ in 0..callers {
-            if open_batch.arrived() {
+            if open_batch.add_caller() {
                 to_send.push(1);
                 continue;
             }
-            let (entry, answer) = (batch_of(model::Millis(0)), oneshot::channel().0);
-            open_batch.waiting.push_back(Proposal { entry, bytes: Bytes::new(), answer });
+            let (entry, reply_channel) = (empty_batch(model::Millis(0)), oneshot::channel().0);
+            open_batch.waiting.push_back(Proposal { entry, bytes: Bytes::new(), reply_channel });
             to_send.push(open_batch.take_ready().len());
         }
         to_send.retain(|count| *count > 0);
@@ -241,49 +244,49 @@ mod tests {
     }
 
     /// Completes an entry; returns the number of proposals that are sent as a result.
-    fn end(open_batch: &mut OpenBatch, proposal_count: usize) -> usize {
-        open_batch.ended(proposal_count);
+    fn complete(open_batch: &mut OpenBatch, proposal_count: usize) -> usize {
+        open_batch.complete_entry(proposal_count);
         open_batch.take_ready().len()
     }
 
     #[test]
-    fn few_callers_leave_at_once() {
+    fn proposals_of_two_callers_are_sent_at_once() {
         let mut open_batch = OpenBatch::default();
         for _ in 0..3 {
             assert_eq!(arrive(&mut open_batch, 2), [1, 1]);
-            assert_eq!((end(&mut open_batch, 1), end(&mut open_batch, 1)), (0, 0));
+            assert_eq!((complete(&mut open_batch, 1), complete(&mut open_batch, 1)), (0, 0));
         }
     }
 
     #[test]
-    fn many_callers_share_two_entries_and_nobody_is_left_behind() {
+    fn proposals_of_many_callers_form_two_large_entries_and_none_is_lost() {
         let mut open_batch = OpenBatch::default();
         arrive(&mut open_batch, 64);
-        let (mut underway, mut entries) = (VecDeque::from([1, 1]), 0);
-        let mut left = 62;
+        let (mut in_flight, mut entries) = (VecDeque::from([1, 1]), 0);
+        let mut queued = 62;
         while entries < 100 {
-            // The oldest entry ends, and its callers come back one after the other.
-            let Some(proposal_count) = underway.pop_front() else {
-                panic!("{left} wait and nothing is on its way")
+            // The oldest entry completes, and each of its callers makes a new proposal.
+            let Some(proposal_count) = in_flight.pop_front() else {
+                panic!("{queued} proposals wait and no entry is in flight")
             };
-            let mut to_send = vec![end(&mut open_batch, proposal_count)];
+            let mut to_send = vec![complete(&mut open_batch, proposal_count)];
             to_send.extend(arrive(&mut open_batch, proposal_count));
-            underway.extend(to_send.into_iter().filter(|count| *count > 0));
-            left = open_batch.waiting.len();
+            in_flight.extend(to_send.into_iter().filter(|count| *count > 0));
+            queued = open_batch.waiting.len();
             entries += 1;
         }
-        assert_eq!(underway.iter().sum::<usize>() + left, 64);
-        assert!(underway.iter().all(|proposal_count| *proposal_count >= 20), "{underway:?}");
+        assert_eq!(in_flight.iter().sum::<usize>() + queued, 64);
+        assert!(in_flight.iter().all(|proposal_count| *proposal_count >= 20), "{in_flight:?}");
     }
 
-    /// A leader with an entry in flight, which completes when the slot is dropped. Nothing else is sent before then, since there were
-    /// many callers recently.
-    async fn busy() -> (Node, Batcher, InFlightSlot) {
+    /// Returns a leader with one entry in flight, which completes when the slot is dropped. The recent peak of callers is set so high
+    /// that the batcher sends no second entry before then.
+    async fn busy_leader() -> (Node, Batcher, InFlightSlot) {
         let node = Node::start(1).await;
         let batcher = Batcher::new(node.handle().core().clone());
-        batcher.lock().concurrency.most = IN_FLIGHT_MAX * BATCH_PROPOSALS_MAX;
+        batcher.lock().concurrency.peak = IN_FLIGHT_MAX * BATCH_PROPOSALS_MAX;
         let started = batcher.slot_or_enqueue(project(0), Bytes::new()).ok();
-        let (slot, ..) = started.expect("nothing is on its way");
+        let (slot, ..) = started.expect("no entry is in flight");
         (node, batcher, slot)
     }
 
@@ -293,23 +296,26 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn p7_what_names_a_term_and_what_is_a_batch_wait_for_no_company() {
-        let (node, batcher, _slot) = busy().await;
-        let pinned = Entry { term: Some(node.handle().metrics().term), ..project(1) };
-        let batch = Entry { command: ModelCommand::Batch(vec![project(2)]), ..batch_of(model::Millis(1000)) };
-        for entry in [pinned, batch] {
-            let answer = timeout(TIMEOUT, write(&batcher, entry)).await.expect("it leaves by itself");
-            assert!(answer.unwrap().reply.rejected().is_none());
+    async fn p7_term_bound_entries_and_batches_bypass_batching() {
+        let (node, batcher, _slot) = busy_leader().await;
+        let term_bound = Entry { term: Some(node.handle().metrics().term), ..project(1) };
+        let batch =
+            Entry { command: ModelCommand::Batch(vec![project(2)]), ..empty_batch(model::Millis(1000)) };
+        for entry in [term_bound, batch] {
+            let result = timeout(TIMEOUT, write(&batcher, entry))
+                .await
+                .expect("it is sent without waiting for a batch");
+            assert!(result.unwrap().reply.rejected().is_none());
         }
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn what_a_caller_gave_up_before_it_left_is_not_written() {
-        let (node, batcher, slot) = busy().await;
+    async fn a_proposal_cancelled_before_it_is_sent_is_not_written() {
+        let (node, batcher, slot) = busy_leader().await;
         let [mut given_up, mut kept] = [1, 2].map(|n| Box::pin(write(&batcher, project(n))));
         assert!((&mut given_up).now_or_never().is_none() && (&mut kept).now_or_never().is_none());
         drop((given_up, slot));
-        timeout(TIMEOUT, kept).await.expect("it leaves now").unwrap();
+        timeout(TIMEOUT, kept).await.expect("it is sent now").unwrap();
         let written =
             |name: &str| node.handle().read(|state| state.project(&name.parse().unwrap()).is_some());
         assert!(written("p2") && !written("p1"));

@@ -1,25 +1,27 @@
-//! Estimates the number of concurrent callers, for work that is cheaper in batches.
+//! Estimates the number of concurrent callers. Proposals and reads use the estimate to decide how large a batch is worth waiting for.
 
-/// The number of waiting callers, and its recent peak: a caller that got its reply usually comes back with another request.
+/// The number of waiting callers and its recent peak. The peak predicts the load, because a caller that gets its reply usually makes
+/// another request.
 #[derive(Debug, Default)]
 pub(crate) struct Concurrency {
-    pub(crate) present: usize,
-    pub(crate) most: usize,
+    pub(crate) current: usize,
+    pub(crate) peak: usize,
 }
 
 impl Concurrency {
-    pub(crate) fn arrived(&mut self) {
-        self.present += 1;
-        self.most = self.most.max(self.present);
+    pub(crate) fn add_caller(&mut self) {
+        self.current += 1;
+        self.peak = self.peak.max(self.current);
     }
 
-    pub(crate) fn left(&mut self, callers: usize) {
-        self.present -= callers;
-        self.most = self.present.max(self.most - self.most.div_ceil(8));
+    /// Removes callers that have got their reply, and lets the peak decay by an eighth.
+    pub(crate) fn remove_callers(&mut self, callers: usize) {
+        self.current -= callers;
+        self.peak = self.current.max(self.peak - self.peak.div_ceil(8));
     }
 
-    /// The expected number of callers, divided into `parts` equal parts.
-    pub(crate) fn share(&self, parts: usize) -> usize {
-        self.most.div_ceil(parts)
+    /// The recent peak number of callers divided by `batches`, rounded up.
+    pub(crate) fn callers_per_batch(&self, batches: usize) -> usize {
+        self.peak.div_ceil(batches)
     }
 }

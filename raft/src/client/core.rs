@@ -1,5 +1,7 @@
-//! Wraps the consensus core for writing and confirming on the leader. Holds no store, so that a peer's open stream does not keep the
-//! databases open.
+//! Wraps the running openraft instance, called the core, for the leader's two operations: writing an entry, and confirming with a quorum
+//! that this node still leads.
+//!
+//! [`Core`] holds no reference to the stores, so a peer's open stream does not keep the databases open.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -19,25 +21,30 @@ use crate::error::{ProposeError, ReadError};
 use crate::fatal::Fatal;
 use crate::types::{Command, LogId, TypeConfig};
 
-/// A new leader accepts nothing before its first quorum answer; that takes one round trip, not seconds.
+/// How long to retry while the leader has no lease. openraft refuses all requests until a quorum has answered the new leader, which takes
+/// only one round trip.
 const LEASE_TIMEOUT: Duration = Duration::from_secs(2);
 const LEASE_RETRY: Duration = Duration::from_millis(10);
 
-/// The leader's source of the current time (P4).
+/// The clock from which the leader takes the timestamp of each entry. Only the leader's time enters the state (rule P4 in
+/// docs/protocol.md).
+// RENAME: LeaderClock
 pub type Stamp = Arc<dyn Fn() -> Millis + Send + Sync>;
 
-/// Cheap to clone.
+/// A handle to the openraft instance. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Core {
     pub(crate) raft: Raft,
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) fatal: Fatal,
+    /// False while this node must not become leader, for example because its state is damaged.
     may_lead: Arc<AtomicBool>,
+    /// True once this node has been told to shut down.
     leaving: Arc<AtomicBool>,
     stamp: Arc<RwLock<Option<Stamp>>>,
 }
 
-/// A committed entry and, on the node that applied it, its answer.
+/// A committed entry. The reply is absent for Raft's own blank and membership entries.
 pub(crate) struct Written {
     pub(crate) id: LogId,
     pub(crate) reply: Option<model::Reply>,
@@ -49,7 +56,8 @@ impl Core {
         Self { raft, leadership, fatal, may_lead, leaving, stamp: Arc::default() }
     }
 
-    pub(crate) fn now(&self) -> Leadership {
+    /// The current leader and term, as far as this node knows.
+    pub(crate) fn current_leadership(&self) -> Leadership {
         *self.leadership.borrow()
     }
 
@@ -78,7 +86,8 @@ impl Core {
         *self.stamp.write().unwrap_or_else(PoisonError::into_inner) = Some(stamp);
     }
 
-    pub(crate) fn stamp(&self) -> Option<Millis> {
+    /// The time by the leader's clock; `None` if no clock has been set.
+    pub(crate) fn clock_time(&self) -> Option<Millis> {
         self.stamp.read().unwrap_or_else(PoisonError::into_inner).as_ref().map(|stamp| stamp())
     }
 
@@ -86,9 +95,9 @@ impl Core {
         self.fatal.get().unwrap_or_else(|| fatal.to_string())
     }
 
-    /// Replicates `command`, on the leader only.
+    /// Replicates `command`. Fails unless this node is the leader.
     pub(crate) async fn write(&self, command: Command) -> Result<Written, ProposeError> {
-        let give_up = Instant::now() + LEASE_TIMEOUT;
+        let deadline = Instant::now() + LEASE_TIMEOUT;
         loop {
             let error = match self.raft.client_write(command.clone()).await {
                 Ok(response) => return Ok(Written { id: response.log_id, reply: response.data.reply }),
@@ -96,11 +105,11 @@ impl Core {
             };
             match error {
                 RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
-                    // Refused before it was written, so trying again is safe.
-                    if !self.lease_pending(&forward) || Instant::now() >= give_up {
+                    // openraft refused the command before writing it, so a retry is safe.
+                    if !self.is_waiting_for_lease(&forward) || Instant::now() >= deadline {
                         return Err(ProposeError::NotLeader { leader: forward.leader_id.map(NodeId) });
                     }
-                    self.lease_settles().await;
+                    self.wait_before_retry().await;
                 }
                 RaftError::APIError(error) => return Err(ProposeError::Unknown(error.to_string())),
                 RaftError::Fatal(fatal) => return Err(ProposeError::Stopped(self.stop_reason(&fatal))),
@@ -110,7 +119,7 @@ impl Core {
 
     /// Confirms with a quorum that this node leads, and waits until everything committed before is applied here.
     pub(crate) async fn confirm(&self) -> Result<u64, ReadError> {
-        self.with_lease(|| async {
+        self.retry_until_lease(|| async {
             self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await.map(|id| id.index())
         })
         .await
@@ -119,25 +128,26 @@ impl Core {
     /// Confirms with a quorum that this node leads. A node that has applied the returned index has seen everything that was committed
     /// before the call.
     pub(crate) async fn read_index(&self) -> Result<u64, ReadError> {
-        self.with_lease(|| async {
+        self.retry_until_lease(|| async {
             self.raft.get_read_log_id(ReadPolicy::ReadIndex).await.map(|(id, _)| id.index())
         })
         .await
     }
 
-    async fn with_lease<F>(&self, round: impl Fn() -> F) -> Result<u64, ReadError>
+    /// Runs a confirmation round, and retries while this node leads but has no lease yet.
+    async fn retry_until_lease<F>(&self, round: impl Fn() -> F) -> Result<u64, ReadError>
     where
         F: Future<Output = Result<u64, RaftError<TypeConfig, LinearizableReadError<TypeConfig>>>>,
     {
-        let give_up = Instant::now() + LEASE_TIMEOUT;
+        let deadline = Instant::now() + LEASE_TIMEOUT;
         loop {
             match round().await {
                 Ok(index) => return Ok(index),
                 Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
-                    if !self.lease_pending(&forward) || Instant::now() >= give_up {
+                    if !self.is_waiting_for_lease(&forward) || Instant::now() >= deadline {
                         return Err(ReadError::NotLeader { leader: forward.leader_id.map(NodeId) });
                     }
-                    self.lease_settles().await;
+                    self.wait_before_retry().await;
                 }
                 Err(RaftError::APIError(error)) => return Err(ReadError::Unavailable(error.to_string())),
                 Err(RaftError::Fatal(fatal)) => return Err(ReadError::Stopped(self.stop_reason(&fatal))),
@@ -145,21 +155,23 @@ impl Core {
         }
     }
 
-    /// Refused although this node leads: it waits for the first answer of its quorum.
-    fn lease_pending(&self, forward: &ForwardToLeader<TypeConfig>) -> bool {
+    /// Whether openraft refused the request only because this leader is still waiting for a quorum to answer.
+    fn is_waiting_for_lease(&self, forward: &ForwardToLeader<TypeConfig>) -> bool {
         let me = *self.raft.node_id();
         match forward.reason {
             ForwardReason::LeaseExpired => true,
             // This node transferred leadership, so waiting will not help.
             ForwardReason::LeadershipTransfer => false,
-            ForwardReason::NotLeader => forward.leader_id.is_none_or(|leader| leader == me) && self.now().me,
+            ForwardReason::NotLeader => {
+                forward.leader_id.is_none_or(|leader| leader == me) && self.current_leadership().me
+            }
         }
     }
 
-    /// Waits for the core to report something new, at most [`LEASE_RETRY`].
-    async fn lease_settles(&self) {
+    /// Waits until openraft's metrics change, for at most [`LEASE_RETRY`].
+    async fn wait_before_retry(&self) {
         let mut metrics = self.raft.metrics();
-        // Both outcomes mean the same: try again.
+        // After a change and after a timeout alike, the caller tries again.
         drop(tokio::time::timeout(LEASE_RETRY, metrics.changed()).await);
     }
 
@@ -198,7 +210,7 @@ impl Core {
         self.raft.metrics().borrow_watched().last_log_index.unwrap_or(0)
     }
 
-    /// How far each peer's log is known to agree with this leader's; empty on other nodes.
+    /// For each peer, the highest index up to which its log is known to match the leader's. Empty unless this node leads.
     pub(crate) fn matched(&self) -> std::collections::BTreeMap<u64, u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -207,7 +219,7 @@ impl Core {
     }
 }
 
-/// Whether the node of these metrics leads a single-node cluster, which needs no heartbeats and no elections.
+/// Whether these metrics belong to the leader of a single-node cluster, which needs no heartbeats and no elections.
 pub(crate) fn leads_alone(core: &openraft::RaftMetrics<TypeConfig>) -> bool {
     core.state == openraft::ServerState::Leader && core.membership_config.membership().nodes().count() == 1
 }

@@ -1,4 +1,8 @@
-//! The crate's only entry point: propose, read, watch. Cheap to clone; exposes no openraft type.
+//! [`Handle`], through which the rest of the node proposes entries, reads the replicated state and watches it change. This file has its
+//! start and shutdown, its reads and its metrics; other modules add more methods.
+//!
+//! "The core" is the running openraft instance. Events are the records of changes that applied entries produce. Old events are deleted
+//! (trimmed) by the retention settings.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -13,9 +17,9 @@ use tokio::task::{AbortHandle, JoinHandle};
 use crate::client::batcher::Batcher;
 use crate::client::core::Core;
 use crate::client::forward::Forwarder;
-use crate::client::linearize::{Confirmed, keep_fresh};
+use crate::client::linearize::{LastConfirmation, keep_fresh};
 use crate::client::read_rounds::ReadRounds;
-use crate::cluster::failure_detector::{FailureDetector, LOSSES_MAX};
+use crate::cluster::failure_detector::{BROKEN_STREAMS_MAX, FailureDetector};
 use crate::cluster::fallback_election;
 use crate::cluster::leadership::watch_core;
 use crate::cluster::reserve;
@@ -28,17 +32,17 @@ use crate::network::client::Network;
 use crate::open::Stores;
 use crate::state::events;
 use crate::state::machine::StateMachine;
-use crate::state::store::{AppliedBatch, StateStore, applied_of};
+use crate::state::store::{AppliedBatch, StateStore, applied_index_of};
 use crate::types::{LogId, TypeConfig};
 
-/// P23: bytes of one encoded entry.
+/// Maximum size of one encoded entry (rule P23 in docs/protocol.md).
 pub const ENTRY_BYTES_MAX: usize = 1 << 20;
 
-/// Maximum proposals awaiting commit on one node; further ones wait here. More than one sync batches, and less than would hold gigabytes
-/// in flight.
+/// Maximum proposals awaiting commit on one node; further callers wait. It is more than one sync of the log covers, and it limits the
+/// memory that waiting proposals take.
 const PROPOSALS_MAX: usize = 4096;
 
-/// Dropping the last references takes a few milliseconds after the core has ended.
+/// How long shutdown waits for the databases to close. This normally takes a few milliseconds after the core has ended.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
@@ -48,7 +52,7 @@ pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 pub struct Applied {
     pub index: u64,
     pub term: u64,
-    /// The command's answer; a refusal is one too.
+    /// The command's reply. A refused command is also committed, and its refusal is the reply.
     pub reply: Reply,
 }
 
@@ -57,11 +61,12 @@ pub struct Applied {
 pub struct Leadership {
     pub leader: Option<NodeId>,
     pub term: u64,
-    /// This node leads.
+    /// Whether this node is the leader.
+    // RENAME: is_leader
     pub me: bool,
 }
 
-/// A running node.
+/// A running Raft node. Cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
     pub(crate) shared: Arc<Shared>,
@@ -76,11 +81,12 @@ pub(crate) struct Shared {
     pub(crate) batcher: Batcher,
     pub(crate) read_rounds: ReadRounds,
     pub(crate) forwarder: Forwarder,
-    pub(crate) confirmed: Confirmed,
+    pub(crate) confirmed: LastConfirmation,
+    /// Becomes true when this node learns that it was removed from the cluster.
     pub(crate) removed: watch::Sender<bool>,
     tasks: [AbortHandle; 3],
-    /// These tasks hold a handle while they make requests, so they must end before the databases can close.
-    asking: Mutex<Vec<JoinHandle<()>>>,
+    /// These tasks hold a [`Handle`] while they make requests, so they must end before the databases can close.
+    request_tasks: Mutex<Vec<JoinHandle<()>>>,
 }
 
 impl Drop for Shared {
@@ -93,7 +99,9 @@ impl Drop for Shared {
 
 impl std::fmt::Debug for Handle {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Handle").field("leadership", &self.shared.core.now()).finish_non_exhaustive()
+        f.debug_struct("Handle")
+            .field("leadership", &self.shared.core.current_leadership())
+            .finish_non_exhaustive()
     }
 }
 
@@ -103,17 +111,17 @@ impl Handle {
         let (sender, leadership) = watch::channel(Leadership::default());
         let removed = watch::Sender::new(false);
         let watcher = watch_core(raft.clone(), sender, removed.clone(), fatal.clone());
-        let bound = bound::run(raft.clone(), log.clone());
+        let size_limiter = bound::run(raft.clone(), log.clone());
         let core = Core::new(raft, leadership, fatal);
-        let (lost, losses) = mpsc::channel(LOSSES_MAX);
-        let suspicion = FailureDetector { core: core.clone(), network: network.clone(), losses };
+        let (broken_stream_sender, broken_streams) = mpsc::channel(BROKEN_STREAMS_MAX);
+        let detector = FailureDetector { core: core.clone(), network: network.clone(), broken_streams };
         let tasks = [
             tokio::spawn(watcher).abort_handle(),
-            tokio::spawn(bound).abort_handle(),
-            tokio::spawn(suspicion.run()).abort_handle(),
+            tokio::spawn(size_limiter).abort_handle(),
+            tokio::spawn(detector.run()).abort_handle(),
         ];
         let shared = Arc::new(Shared {
-            forwarder: Forwarder::new(network, core.id(), lost),
+            forwarder: Forwarder::new(network, core.id(), broken_stream_sender),
             batcher: Batcher::new(core.clone()),
             read_rounds: ReadRounds::new(core.clone()),
             core,
@@ -121,19 +129,19 @@ impl Handle {
             state,
             counters,
             in_flight: Semaphore::new(PROPOSALS_MAX),
-            confirmed: Confirmed::new(Duration::from_millis(timings.election_max_ms)),
+            confirmed: LastConfirmation::new(Duration::from_millis(timings.election_max_ms)),
             removed,
             tasks,
-            asking: Mutex::default(),
+            request_tasks: Mutex::default(),
         });
-        let fresh = tokio::spawn(keep_fresh(Arc::downgrade(&shared)));
+        let freshness = tokio::spawn(keep_fresh(Arc::downgrade(&shared)));
         let election_max = Duration::from_millis(timings.election_max_ms);
-        let last_resort = tokio::spawn(fallback_election::run(Arc::downgrade(&shared), election_max));
-        shared.asking.lock().unwrap_or_else(PoisonError::into_inner).extend([fresh, last_resort]);
+        let fallback = tokio::spawn(fallback_election::run(Arc::downgrade(&shared), election_max));
+        shared.request_tasks.lock().unwrap_or_else(PoisonError::into_inner).extend([freshness, fallback]);
         Self { shared }
     }
 
-    pub(crate) fn of(shared: Arc<Shared>) -> Self {
+    pub(crate) fn from_shared(shared: Arc<Shared>) -> Self {
         Self { shared }
     }
 
@@ -149,36 +157,38 @@ impl Handle {
         self.shared.core.fatal.get()
     }
 
-    /// Reads the state applied on this node. The state is locked meanwhile: keep `f` short, and do not nest another read in it.
+    /// Reads the state that this node has applied. `f` runs under the state's lock, so it must be short and must not start another read.
     pub fn read<R>(&self, f: impl FnOnce(&model::State) -> R) -> R {
         self.read_with_index(|state, _| f(state))
     }
 
-    /// As [`Self::read`], with the index the state is at.
+    /// Like [`Self::read`], and also returns the log index of that state.
     pub fn read_at<R>(&self, f: impl FnOnce(&model::State) -> R) -> (u64, R) {
         self.read_with_index(|state, index| (index, f(state)))
     }
 
-    /// As [`Self::read`], for closures that need the state's index.
+    /// Like [`Self::read`], and passes the log index of the state to `f`.
     pub fn read_with_index<R>(&self, f: impl FnOnce(&model::State, u64) -> R) -> R {
         let _reading = super::nested_read::NestedReadGuard::begin();
         let image = self.shared.state.image();
-        f(&image.state, applied_of(&image))
+        f(&image.state, applied_index_of(&image))
     }
 
-    /// The applied index, as it moves.
+    /// Watches the index of the last applied entry.
     #[must_use]
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.shared.state.applied()
     }
 
-    /// What each applied batch touched. A receiver that lags must start again from [`Self::read`].
+    /// Subscribes to the ids and events that each batch of applied entries changed. A receiver that lags must start again from
+    /// [`Self::read`].
     #[must_use]
     pub fn changes(&self) -> broadcast::Receiver<Arc<AppliedBatch>> {
         self.shared.state.changes()
     }
 
-    /// Events after `after` (from the oldest kept one for none), oldest first, at most `limit` and [`crate::EVENTS_READ_MAX`].
+    /// Returns the events after `after`, oldest first. With `None` it starts at the oldest stored event. The result has at most `limit`
+    /// events, and never more than [`crate::EVENTS_READ_MAX`].
     ///
     /// # Errors
     /// [`EventError::Trimmed`] when retention deleted events after `after`.
@@ -190,7 +200,8 @@ impl Handle {
         events::read_after(&self.shared.state.db(), after, limit)
     }
 
-    /// Kept events up to `upto`, newest first, at most `limit` and [`crate::EVENTS_READ_MAX`].
+    /// Returns the stored events up to and including `upto`, newest first. The result has at most `limit` events, and never more than
+    /// [`crate::EVENTS_READ_MAX`].
     ///
     /// # Errors
     /// When the log cannot be read.
@@ -198,7 +209,7 @@ impl Handle {
         events::read_upto(&self.shared.state.db(), upto, limit)
     }
 
-    /// The oldest kept event.
+    /// The id of the oldest stored event.
     ///
     /// # Errors
     /// When the database cannot be read.
@@ -206,7 +217,7 @@ impl Handle {
         Ok(events::oldest(&self.shared.state.db())?)
     }
 
-    /// The newest event.
+    /// The id of the newest event.
     ///
     /// # Errors
     /// When the database cannot be read.
@@ -214,7 +225,7 @@ impl Handle {
         Ok(events::newest(&self.shared.state.db())?)
     }
 
-    /// The newest event up to `id`, even if it was the last one trimmed; none if later ones were trimmed.
+    /// The id of the newest event at or before `id`. This may be the last trimmed event. Returns `None` if `id` lies before that one.
     ///
     /// # Errors
     /// When the database cannot be read.
@@ -222,15 +233,16 @@ impl Handle {
         Ok(events::newest_upto(&self.shared.state.db(), id)?)
     }
 
-    /// The last trimmed event: everything after it is kept.
+    /// The id of the last trimmed event. All later events are still stored.
     ///
     /// # Errors
     /// When the database cannot be read.
+    // RENAME: events_trimmed_upto
     pub fn events_cut_upto(&self) -> Result<Option<EventId>, EventError> {
         Ok(self.shared.state.db().trimmed_upto()?)
     }
 
-    /// A runner's newest events, newest first, at most `limit` and [`crate::EVENTS_READ_MAX`].
+    /// Returns a runner's newest events, newest first: at most `limit`, and never more than [`crate::EVENTS_READ_MAX`].
     ///
     /// # Errors
     /// When the database cannot be read.
@@ -266,24 +278,26 @@ impl Handle {
         }
     }
 
-    /// The digest of the state and the index it belongs to (P24).
+    /// The applied index, and the hash of the state at that index. Nodes compare these hashes to detect diverging states (rule P24).
     #[must_use]
     pub fn digest(&self) -> (u64, [u8; 32]) {
         self.read_at(model::State::digest)
     }
 
-    /// Waits for a storage failure or the end of the core: the process must exit then, and be restarted.
+    /// Waits until the storage fails or the core crashes, and returns the reason. The process must then exit and be restarted.
     pub async fn fatal(&self) -> String {
         self.shared.core.fatal.wait().await
     }
 
-    /// Stops cleanly: ends the core, syncs the log, writes the high-water mark and, if this was the last handle, closes the databases.
+    /// Stops cleanly: ends the core, syncs the log, and records the log's end in the high-water mark file, against which the next start
+    /// checks the log. If this was the last handle, it also waits for the databases to close.
     pub async fn shutdown(self) {
         self.shared.in_flight.close();
-        let asking = std::mem::take(&mut *self.shared.asking.lock().unwrap_or_else(PoisonError::into_inner));
-        for task in asking {
+        let request_tasks =
+            std::mem::take(&mut *self.shared.request_tasks.lock().unwrap_or_else(PoisonError::into_inner));
+        for task in request_tasks {
             task.abort();
-            // It was told to end; how it ended does not matter.
+            // The task was aborted, so its result does not matter.
             drop(task.await);
         }
         if let Err(error) = self.raft().shutdown().await {

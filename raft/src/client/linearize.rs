@@ -1,4 +1,8 @@
-//! Linearizable reads on any node, and how fresh a node's state is known to be (P17).
+//! Linearizable reads on any node, and tracking of how recently this node's state was confirmed.
+//!
+//! The state is *confirmed* when the leader has checked with a quorum what is committed, and this node has applied all of it. It is
+//! *fresh* for two seconds afterwards. The node uses this to stop acting on an outdated state when it is cut off (rule P17 in
+//! docs/protocol.md).
 
 use std::sync::Weak;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,25 +22,27 @@ const READ_TIMEOUT: Duration = Duration::from_secs(6);
 /// Pause between two checks for a leader.
 const READ_RETRY: Duration = Duration::from_millis(20);
 
-/// P17: a node whose state was not confirmed for this long serves no secret, opens no attach, pushes no desired state.
+/// How long a confirmation counts as fresh. Without a fresh one, a node serves no secrets, opens no terminals and sends no commands to
+/// hosts.
+// RENAME: FRESHNESS_PERIOD
 pub const FRESH: Duration = Duration::from_secs(2);
 
-/// How often freshness is renewed in the background: four chances within [`FRESH`], one message each.
+/// How often the state is confirmed in the background. This gives four attempts, of one message each, within [`FRESHNESS_PERIOD`].
 const CONFIRM_PERIOD: Duration = Duration::from_millis(500);
 
-/// P17: after this many of the longest election timeouts without confirmation, a node disconnects its agents.
+/// After this many maximum election timeouts without a confirmation, the node counts as cut off and advises its agents to connect to other nodes.
 const CONTACT_TIMEOUTS: u32 = 3;
 
-/// When this node's state was last known to be current. Instants are kept as microseconds since the start.
+/// When this node's state was last confirmed.
 #[derive(Debug)]
-pub(crate) struct Confirmed {
+pub(crate) struct LastConfirmation {
     opened: Instant,
-    /// 0 = never; otherwise the microseconds plus one.
+    /// Microseconds from `opened` to the last confirmation, plus one; 0 if there was none.
     newest: AtomicU64,
     election_max: Duration,
 }
 
-impl Confirmed {
+impl LastConfirmation {
     pub(crate) fn new(election_max: Duration) -> Self {
         Self { opened: Instant::now(), newest: AtomicU64::new(0), election_max }
     }
@@ -53,9 +59,9 @@ impl Confirmed {
 }
 
 impl Handle {
-    /// Confirms with the leader and its quorum what is committed, then waits until that is applied here: a
-    /// [`Self::read`] after it is linearizable. Works on every node; requests that wait together share a round,
-    /// and none joins a round that began before it. Returns the index that was waited for.
+    /// Asks the leader to confirm with a quorum what is committed, then waits until this node has applied that. A following
+    /// [`Self::read`] is linearizable. Works on every node. Concurrent calls share a confirmation round, but never one that began before
+    /// the call. Returns the index that it waited for.
     ///
     /// # Errors
     /// When no leader is found, or no quorum answers within seconds.
@@ -72,12 +78,13 @@ impl Handle {
         Ok(index)
     }
 
-    /// Has a quorum confirm that this node leads, in a round that begins after the call, and waits until everything committed before it
-    /// is applied here. Promises that only a leader may make depend on this (P5). [`Self::linearize`] is not enough: it may use another
-    /// leader's round, which means that this node's promises no longer count.
+    /// Confirms with a quorum that this node is the leader, in a round that begins after the call, and waits until everything committed
+    /// earlier is applied here. The leader must call this before it renews a host's lease (rule P5). [`Self::linearize`] is not enough
+    /// for that, because it also succeeds when another node has become leader.
     ///
     /// # Errors
     /// When this node does not lead, or no quorum answers within its lease.
+    // RENAME: confirm_leadership
     pub async fn confirm_lead(&self) -> Result<u64, ReadError> {
         let began = Instant::now();
         let index = self.shared.read_rounds.confirm().await?;
@@ -87,10 +94,10 @@ impl Handle {
 
     async fn confirm(&self) -> Result<u64, ReadError> {
         let core = &self.shared.core;
-        let give_up = Instant::now() + LEADER_TIMEOUT;
+        let deadline = Instant::now() + LEADER_TIMEOUT;
         let mut hint = None;
         loop {
-            let Some(leader) = self.leader_within(hint.take(), false, give_up).await else {
+            let Some(leader) = self.wait_for_leader(hint.take(), false, deadline).await else {
                 return Err(match self.fatal_reason() {
                     Some(reason) => ReadError::Stopped(reason),
                     None => ReadError::NotLeader { leader: None },
@@ -102,23 +109,23 @@ impl Handle {
                     Err(error) => error,
                 }
             } else {
-                match self.ask_leader(leader).await {
-                    Ok(index) => return self.applied_at(index).await,
+                match self.read_index_from(leader).await {
+                    Ok(index) => return self.wait_until_applied(index).await,
                     Err(error) => error,
                 }
             };
             match error {
                 stopped @ ReadError::Stopped(_) => return Err(stopped),
-                error if Instant::now() >= give_up => return Err(error),
+                error if Instant::now() >= deadline => return Err(error),
                 ReadError::NotLeader { leader: named } => hint = named.filter(|named| *named != leader),
                 ReadError::Unavailable(_) => {}
             }
-            self.leadership_moves(READ_RETRY).await;
+            self.wait_for_leader_change(READ_RETRY).await;
         }
     }
 
-    /// A read changes nothing, so whatever went wrong may be tried again.
-    async fn ask_leader(&self, leader: stratavore_model::NodeId) -> Result<u64, ReadError> {
+    /// Asks the leader for the index that a read must wait for. A read changes nothing, so the caller may retry after any error.
+    async fn read_index_from(&self, leader: stratavore_model::NodeId) -> Result<u64, ReadError> {
         let Some(member) = self.member(leader) else {
             return Err(ReadError::NotLeader { leader: None });
         };
@@ -141,7 +148,7 @@ impl Handle {
     }
 
     /// Waits until this node has applied `index`.
-    async fn applied_at(&self, index: u64) -> Result<u64, ReadError> {
+    async fn wait_until_applied(&self, index: u64) -> Result<u64, ReadError> {
         let mut applied = self.applied();
         match applied.wait_for(|applied| *applied >= index).await {
             Ok(_) => Ok(index),
@@ -149,8 +156,8 @@ impl Handle {
         }
     }
 
-    /// The start of the newest round after which this node had applied everything that the leader had committed (P17); none before the
-    /// first. Renewed twice a second in the background; a single node is always current.
+    /// The time at which the last successful confirmation began; `None` before the first. A background task confirms twice a second. The
+    /// leader of a single-node cluster is always confirmed.
     #[must_use]
     pub fn confirmed(&self) -> Option<Instant> {
         if self.shared.core.leads_alone() {
@@ -159,13 +166,13 @@ impl Handle {
         self.shared.confirmed.get()
     }
 
-    /// P17: this node's state was confirmed within [`FRESH`].
+    /// Whether this node's state was confirmed within [`FRESHNESS_PERIOD`].
     #[must_use]
     pub fn is_fresh(&self) -> bool {
         self.confirmed().is_some_and(|confirmed| confirmed.elapsed() < FRESH)
     }
 
-    /// P17: nothing was confirmed for three of the longest election timeouts, counted from the start at most.
+    /// Whether three maximum election timeouts have passed since the last confirmation, or since the start if there was none.
     #[must_use]
     pub fn out_of_contact(&self) -> bool {
         self.since_confirmed() > CONTACT_TIMEOUTS * self.shared.confirmed.election_max
@@ -192,7 +199,7 @@ pub(crate) async fn keep_fresh(shared: Weak<Shared>) {
         }
         tokio::time::sleep(CONFIRM_PERIOD).await;
         let Some(shared) = shared.upgrade() else { return };
-        confirm_if_due(Handle::of(shared)).await;
+        confirm_if_due(Handle::from_shared(shared)).await;
     }
 }
 

@@ -1,4 +1,4 @@
-//! The client side of the cluster: proposals and confirmed reads, routed to the leader.
+//! The path of proposals and linearizable reads from a caller on any node to the leader.
 
 pub(crate) mod batcher;
 pub(crate) mod concurrency;

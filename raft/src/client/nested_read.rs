@@ -1,11 +1,11 @@
-//! Detects nested reads of the state. They deadlock the node if an apply comes between them, since a waiting writer goes first. That is
-//! rare, so debug builds refuse every nested read.
+//! Detects a read of the state inside another read. A waiting writer has priority on the state's lock, so the node deadlocks if an entry
+//! is applied between the two reads. That happens too rarely for tests to find it, so debug builds panic on every nested read.
 
 use std::cell::Cell;
 
 thread_local!(static READING: Cell<bool> = const { Cell::new(false) });
 
-/// This thread holds the state's lock.
+/// Marks this thread as holding the state's read lock until it is dropped.
 pub(super) struct NestedReadGuard;
 
 impl NestedReadGuard {

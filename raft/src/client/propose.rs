@@ -1,4 +1,8 @@
-//! Proposals, on any node: written locally when this node leads, forwarded to the leader otherwise.
+//! Proposals on any node. The leader writes them to its log, and other nodes forward them to the leader.
+//!
+//! An entry with `term` set is *term-bound*: one of the leader's background tasks decided it, and it is valid only in that Raft term.
+//! Such an entry is never forwarded (rule P7 in docs/protocol.md). Every other entry gets its timestamp from the leader's clock (rule
+//! P4).
 
 use std::time::{Duration, Instant};
 
@@ -13,29 +17,29 @@ use crate::error::ProposeError;
 use crate::record::{decode_entry, encode_entry};
 use crate::types::LogId;
 
-/// How long a proposal may take before its outcome is called unknown.
+/// How long to wait for a commit before reporting that the outcome is unknown.
 pub(crate) const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a proposal that is not written anywhere looks for a leader: two elections at the default timings.
+/// How long to look for a leader that accepts a proposal: the time of two elections at the default timings.
 pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Pause between two checks for the leader; news of a leader ends it early. Short, because a planned hand-over takes only a few round
-/// trips.
+/// Pause between two attempts to reach the leader. A change of leader ends the pause early. It is short because a planned leadership
+/// transfer takes only a few round trips.
 const LEADER_RETRY: Duration = Duration::from_millis(5);
 
-/// How long to wait for the previous leader's answer once another node is known to lead. It may have been cut off from the others, and
-/// callers can retry with the new leader under their request id.
+/// How long to wait for the previous leader's answer once another node is known to lead. The previous leader may be cut off, and callers
+/// can safely retry with the same request id.
 const DEPOSED_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The timestamp of an entry that its proposer created at `at`, on a node that stamps `stamp` while it leads. `pinned`: a leader loop
-/// decided the entry for its term. Such a loop has used [`Handle::stamped`], and apply must not use an earlier time than the decision
-/// did: the entry would be refused and decided again forever.
-fn entry_time(at: Millis, pinned: bool, stamp: Option<Millis>) -> Millis {
-    stamp.filter(|_| !pinned).unwrap_or(at)
+/// The timestamp for an entry: the leader's time `stamp` if there is one, otherwise the proposer's time `at`. A term-bound entry keeps
+/// `at`, which is the leader's time at the decision. If it were applied with an earlier time, it could be refused and decided again
+/// forever.
+fn entry_time(at: Millis, term_bound: bool, stamp: Option<Millis>) -> Millis {
+    stamp.filter(|_| !term_bound).unwrap_or(at)
 }
 
-/// P4: sets the effective time of `entry`, and of each part if it is a batch: the stamping node's time, except for decisions of a leader
-/// loop. A part is created where its host is connected, and before cluster version 6 apply uses the part's own time.
+/// Sets the timestamp of `entry` to the leader's time `stamp`, unless the entry is term-bound. The parts of a batch are stamped too,
+/// because another node may have created them, and below cluster version 6 each part is applied with its own timestamp.
 pub fn stamp(entry: &mut Entry, stamp: Option<Millis>) {
     entry.at = entry_time(entry.at, entry.term.is_some(), stamp);
     if let Command::Batch(parts) = &mut entry.command {
@@ -45,27 +49,27 @@ pub fn stamp(entry: &mut Entry, stamp: Option<Millis>) {
     }
 }
 
-/// Why a proposal was not answered by one leader.
-enum Unanswered {
-    /// Nothing was written: try another node, the named one if any.
-    Elsewhere(Option<NodeId>),
+/// Why one attempt to write a proposal failed.
+enum AttemptError {
+    /// Nothing was written, so the proposal can be retried. Holds the leader that the refusing node named, if any.
+    TryAnotherNode(Option<NodeId>),
     Final(ProposeError),
 }
 
 impl Handle {
-    /// Replicates `entry` and returns its answer once it is committed and applied on this node. Works on every node: a non-leader
-    /// forwards the entry to the leader, looks for a new leader for at most five seconds, and takes the answer from its own apply. An
-    /// entry with a term is never forwarded (P7). Concurrent proposals share syncs. The time is the leader's (P4). Cancelling the future
-    /// does not withdraw the proposal. Its events can be read once [`Self::applied`] has reached its index.
+    /// Replicates `entry`, and returns its reply once it is committed and applied on this node.
+    ///
+    /// This works on every node. A node that is not the leader forwards the entry, unless it is term-bound, and takes the reply from
+    /// applying the entry itself. The search for a leader lasts at most five seconds. Concurrent proposals share disk syncs. Cancelling
+    /// the future does not withdraw the proposal. The entry's events can be read once [`Self::applied`] has reached its index.
     ///
     /// # Errors
-    /// [`ProposeError::NotLeader`], [`ProposeError::Refused`] and [`ProposeError::TooLarge`] mean that nothing
-    /// was written; [`ProposeError::Unknown`] that it may have been.
+    /// After [`ProposeError::NotLeader`], [`ProposeError::Refused`] and [`ProposeError::TooLarge`], nothing was written. After
+    /// [`ProposeError::Unknown`], the entry may have been written.
     pub async fn propose(&self, mut entry: Entry) -> Result<Applied, ProposeError> {
         let started = Instant::now();
-        // P4: if this node leads, its stamp counts; otherwise the leader replaces it. The leader's own loops have already used that
-        // stamp.
-        stamp(&mut entry, self.shared.core.stamp());
+        // This timestamp is final if this node leads. Otherwise the leader replaces it.
+        stamp(&mut entry, self.shared.core.clock_time());
         let bytes = encode_entry(&entry);
         if bytes.len() > ENTRY_BYTES_MAX {
             return Err(ProposeError::TooLarge { bytes: bytes.len(), max: ENTRY_BYTES_MAX });
@@ -86,129 +90,135 @@ impl Handle {
 
     async fn route(&self, entry: Entry, mut bytes: Bytes) -> Result<Applied, ProposeError> {
         let core = &self.shared.core;
-        // A node that has just started may have stamped by a clock that it had not compared yet.
-        let mut stamped_before = !core.now().me;
-        let pinned = entry.term.is_some();
+        // If this node becomes leader while the proposal waits, it must stamp the entry again: just after its start, it may not yet have
+        // compared its clock with those of the other nodes.
+        let mut needs_new_stamp = !core.current_leadership().me;
+        let term_bound = entry.term.is_some();
         let mut entry = Some(entry);
-        let give_up = Instant::now() + LEADER_TIMEOUT;
+        let deadline = Instant::now() + LEADER_TIMEOUT;
         let mut hint = None;
         loop {
-            let Some(leader) = self.leader_within(hint.take(), pinned, give_up).await else {
-                return Err(self.nobody_leads());
+            let Some(leader) = self.wait_for_leader(hint.take(), term_bound, deadline).await else {
+                return Err(self.no_leader_error());
             };
-            let unanswered = if leader == core.id() {
-                // Decoded again only after a failed attempt.
+            let failure = if leader == core.id() {
+                // A failed attempt has consumed the entry, so a retry decodes it from the bytes.
                 let mut entry = match entry.take() {
                     Some(entry) => entry,
                     None => decode_entry(bytes.clone())
                         .map_err(|error| ProposeError::Refused(error.to_string()))?,
                 };
-                if std::mem::take(&mut stamped_before) {
-                    stamp(&mut entry, core.stamp());
+                if std::mem::take(&mut needs_new_stamp) {
+                    stamp(&mut entry, core.clock_time());
                     bytes = encode_entry(&entry);
                 }
                 match self.shared.batcher.write(entry, bytes.clone()).await {
                     Ok(applied) => return Ok(applied),
-                    Err(ProposeError::NotLeader { leader }) if !pinned => Unanswered::Elsewhere(leader),
-                    Err(error) => Unanswered::Final(error),
+                    Err(ProposeError::NotLeader { leader }) if !term_bound => {
+                        AttemptError::TryAnotherNode(leader)
+                    }
+                    Err(error) => AttemptError::Final(error),
                 }
-            } else if pinned {
-                Unanswered::Final(ProposeError::NotLeader { leader: Some(leader) })
+            } else if term_bound {
+                AttemptError::Final(ProposeError::NotLeader { leader: Some(leader) })
             } else {
                 match self.forward(leader, &bytes).await {
                     Ok(applied) => return Ok(applied),
-                    Err(unanswered) => unanswered,
+                    Err(failure) => failure,
                 }
             };
-            match unanswered {
-                Unanswered::Final(error) => return Err(error),
-                Unanswered::Elsewhere(named) if Instant::now() >= give_up => {
-                    return Err(ProposeError::NotLeader { leader: named.or_else(|| core.now().leader) });
+            match failure {
+                AttemptError::Final(error) => return Err(error),
+                AttemptError::TryAnotherNode(named) if Instant::now() >= deadline => {
+                    return Err(ProposeError::NotLeader {
+                        leader: named.or_else(|| core.current_leadership().leader),
+                    });
                 }
-                Unanswered::Elsewhere(named) => {
+                AttemptError::TryAnotherNode(named) => {
                     hint = named.filter(|named| *named != leader);
-                    self.leadership_moves(LEADER_RETRY).await;
+                    self.wait_for_leader_change(LEADER_RETRY).await;
                 }
             }
         }
     }
 
-    fn nobody_leads(&self) -> ProposeError {
+    fn no_leader_error(&self) -> ProposeError {
         match self.fatal_reason() {
             Some(reason) => ProposeError::Stopped(reason),
             None => ProposeError::NotLeader { leader: None },
         }
     }
 
-    /// The leader, as far as known; waits for one until `give_up`, unless the entry would be stale by then.
-    pub(crate) async fn leader_within(
+    /// Returns `hint` or the known leader. If there is neither, waits for a leader until `deadline`. A term-bound entry does not wait,
+    /// because a new leader has a new term.
+    pub(crate) async fn wait_for_leader(
         &self,
         hint: Option<NodeId>,
-        pinned: bool,
-        give_up: Instant,
+        term_bound: bool,
+        deadline: Instant,
     ) -> Option<NodeId> {
         let core = &self.shared.core;
-        if let Some(leader) = hint.or_else(|| core.now().leader) {
+        if let Some(leader) = hint.or_else(|| core.current_leadership().leader) {
             return Some(leader);
         }
-        if pinned {
+        if term_bound {
             return None;
         }
         let mut leadership = core.leadership.clone();
         let known = leadership.wait_for(|now| now.leader.is_some());
-        tokio::time::timeout_at(give_up.into(), known).await.ok()?.ok()?.leader
+        tokio::time::timeout_at(deadline.into(), known).await.ok()?.ok()?.leader
     }
 
-    /// Waits for news of who leads, at most `pause`.
-    pub(crate) async fn leadership_moves(&self, pause: Duration) {
+    /// Waits until the leader or the term changes, for at most `pause`.
+    pub(crate) async fn wait_for_leader_change(&self, pause: Duration) {
         let mut leadership = self.shared.core.leadership.clone();
         leadership.mark_unchanged();
-        // Both outcomes mean the same: check again. A closed channel must not cause a busy loop.
+        // A closed channel returns at once, so sleep to keep the caller from spinning.
         if let Ok(Err(_)) = tokio::time::timeout(pause, leadership.changed()).await {
             tokio::time::sleep(pause).await;
         }
     }
 
-    async fn forward(&self, leader: NodeId, bytes: &Bytes) -> Result<Applied, Unanswered> {
+    async fn forward(&self, leader: NodeId, bytes: &Bytes) -> Result<Applied, AttemptError> {
         let Some(member) = self.member(leader) else {
-            return Err(Unanswered::Elsewhere(None));
+            return Err(AttemptError::TryAnotherNode(None));
         };
         let replies = self.shared.state.replies().watch();
-        let asked = self.shared.forwarder.propose(leader, &member, bytes.clone());
+        let request = self.shared.forwarder.propose(leader, &member, bytes.clone());
         let answer = tokio::select! {
-            answer = asked => answer,
-            () = self.deposed(leader) => {
+            answer = request => answer,
+            () = self.wait_until_deposed(leader) => {
                 ForwardResult::Unknown(format!("node {leader} did not answer before another took over"))
             }
         };
         match answer {
-            ForwardResult::Applied { index, term } => match replies.of(index).await {
+            ForwardResult::Applied { index, term } => match replies.reply_at(index).await {
                 Some(reply) => Ok(Applied { index, term, reply }),
-                None => Err(Unanswered::Final(ProposeError::Unknown(format!(
+                None => Err(AttemptError::Final(ProposeError::Unknown(format!(
                     "entry {index} reached this node by way of a snapshot"
                 )))),
             },
-            ForwardResult::NotLeader { leader } => Err(Unanswered::Elsewhere(leader)),
+            ForwardResult::NotLeader { leader } => Err(AttemptError::TryAnotherNode(leader)),
             ForwardResult::NotSent(reason) => {
                 tracing::debug!(%leader, reason, "a proposal could not be sent");
-                Err(Unanswered::Elsewhere(None))
+                Err(AttemptError::TryAnotherNode(None))
             }
-            ForwardResult::Refused(reason) => Err(Unanswered::Final(ProposeError::Refused(reason))),
+            ForwardResult::Refused(reason) => Err(AttemptError::Final(ProposeError::Refused(reason))),
             ForwardResult::Unknown(reason) | ForwardResult::Unavailable(reason) => {
-                Err(Unanswered::Final(ProposeError::Unknown(reason)))
+                Err(AttemptError::Final(ProposeError::Unknown(reason)))
             }
             ForwardResult::Read { .. } => {
-                Err(Unanswered::Final(ProposeError::Unknown("a proposal was answered as a read".into())))
+                Err(AttemptError::Final(ProposeError::Unknown("a proposal was answered as a read".into())))
             }
         }
     }
 
     /// Completes [`DEPOSED_TIMEOUT`] after a node other than `leader` is known to lead.
-    async fn deposed(&self, leader: NodeId) {
+    async fn wait_until_deposed(&self, leader: NodeId) {
         let mut leadership = self.shared.core.leadership.clone();
         let other = |now: &crate::Leadership| now.leader.is_some_and(|now| now != leader);
         if leadership.wait_for(other).await.is_err() {
-            // The core has ended: the answer comes or the timeout does.
+            // openraft has stopped. The caller's wait ends with the answer or with its own timeout.
             std::future::pending::<()>().await;
         }
         tokio::time::sleep(DEPOSED_TIMEOUT).await;
@@ -225,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn p4_the_stamp_counts_for_every_part_but_for_what_a_loop_of_the_leader_decided() {
+    fn p4_every_part_of_a_batch_is_stamped_unless_it_is_term_bound() {
         let entry = |at, term| Entry {
             actor: model::Actor::System,
             request_id: None,
@@ -233,14 +243,14 @@ mod tests {
             term,
             command: Command::Batch(Vec::new()),
         };
-        let mut whole = Entry {
+        let mut batch = Entry {
             command: Command::Batch(vec![entry(900, None), entry(800, Some(3))]),
             ..entry(700, None)
         };
-        stamp(&mut whole, None);
-        assert_eq!(whole.at, Millis(700), "a node without a stamp leaves it as it is");
-        stamp(&mut whole, Some(Millis(5)));
-        let Command::Batch(parts) = &whole.command else { panic!("{whole:?}") };
-        assert_eq!((whole.at, parts[0].at, parts[1].at), (Millis(5), Millis(5), Millis(800)));
+        stamp(&mut batch, None);
+        assert_eq!(batch.at, Millis(700), "a node without a stamp leaves it as it is");
+        stamp(&mut batch, Some(Millis(5)));
+        let Command::Batch(parts) = &batch.command else { panic!("{batch:?}") };
+        assert_eq!((batch.at, parts[0].at, parts[1].at), (Millis(5), Millis(5), Millis(800)));
     }
 }

@@ -1,8 +1,8 @@
-//! Lets waiting reads share one round of leadership confirmation. A round confirms nothing for readers that arrive after it began, so
-//! they wait for the next one.
+//! Lets concurrent reads on the leader share one round, in which a quorum confirms that this node still leads. A round is not valid for a
+//! reader that arrived after it began, so that reader waits for the next round.
 //!
-//! A round costs the nodes as much as a dozen reads. With many readers, the next round therefore begins once half of them are waiting,
-//! not with the few that arrived while the last one was in flight.
+//! A round costs the nodes as much as a dozen reads. So under load, the next round begins only when half of the recent peak number of
+//! readers are waiting, or after a short timeout.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -14,45 +14,47 @@ use crate::client::concurrency::Concurrency;
 use crate::client::core::Core;
 use crate::error::ReadError;
 
-/// How long readers wait for a batch of the recent size: the timer's granularity. It only ends a wait when the other readers do not
-/// come.
+/// How long readers wait for more readers to join their round. One millisecond is the timer's resolution.
 const BATCH_WAIT_MAX: Duration = Duration::from_millis(1);
 
-/// Readers share this many rounds: one in flight, and one collecting readers.
+/// The readers are split between this many rounds: one in flight, and one that collects readers.
 const ROUNDS: usize = 2;
 
 type ReadIndexResult = Result<u64, ReadError>;
 
-/// The rounds of this node while it leads. Cheap to clone.
+/// Runs the confirmation rounds of this node while it leads. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct ReadRounds {
     core: Core,
     runtime: runtime::Handle,
-    gate: Arc<Mutex<Gate>>,
+    queue: Arc<Mutex<RoundQueue>>,
 }
 
 #[derive(Default)]
-struct Gate {
+struct RoundQueue {
+    /// Whether a round is in flight.
     running: bool,
-    /// A timer is running that begins the next round with the readers waiting by then.
-    timed: bool,
+    /// Whether a timer is running that will start the next round, however few readers are waiting.
+    timer_running: bool,
     waiting: Vec<oneshot::Sender<ReadIndexResult>>,
     /// Counts readers that are waiting or in the round in flight.
     concurrency: Concurrency,
 }
 
-impl Gate {
-    /// Registers a reader; returns whether a round may begin immediately, for it alone.
-    fn arrived(&mut self) -> bool {
-        self.concurrency.arrived();
-        let alone = !self.running && self.waiting.is_empty() && self.concurrency.share(ROUNDS) == 1;
+impl RoundQueue {
+    /// Counts a new reader. Returns true if the load is so low that the reader may start a round for itself at once.
+    fn add_reader(&mut self) -> bool {
+        self.concurrency.add_caller();
+        let alone =
+            !self.running && self.waiting.is_empty() && self.concurrency.callers_per_batch(ROUNDS) == 1;
         self.running |= alone;
         alone
     }
 
-    /// The readers of a round that is to begin now. `timed_out`: however few they are.
-    fn begin(&mut self, timed_out: bool) -> Vec<oneshot::Sender<ReadIndexResult>> {
-        let due = timed_out || self.waiting.len() >= self.concurrency.share(ROUNDS);
+    /// Removes and returns the readers for a round that should begin now; the result is empty if none should. With `timed_out`, any
+    /// number of readers is enough.
+    fn take_ready(&mut self, timed_out: bool) -> Vec<oneshot::Sender<ReadIndexResult>> {
+        let due = timed_out || self.waiting.len() >= self.concurrency.callers_per_batch(ROUNDS);
         if self.running || !due {
             return Vec::new();
         }
@@ -60,20 +62,20 @@ impl Gate {
         std::mem::take(&mut self.waiting)
     }
 
-    /// Whether a reader is waiting for a batch, and no timer is running yet to end that wait.
-    fn wants_timer(&mut self) -> bool {
-        let wants = !self.running && !self.timed && !self.waiting.is_empty();
-        self.timed |= wants;
+    /// Returns true if the caller must start a timer, because readers are waiting and neither a round nor a timer is running.
+    fn claim_timer(&mut self) -> bool {
+        let wants = !self.running && !self.timer_running && !self.waiting.is_empty();
+        self.timer_running |= wants;
         wants
     }
 
-    fn ended(&mut self, readers: usize) {
+    fn end_round(&mut self, readers: usize) {
         self.running = false;
-        self.concurrency.left(readers);
+        self.concurrency.remove_callers(readers);
     }
 }
 
-/// The round in flight, with its number of readers; the next round may begin when this is dropped, however it ended.
+/// The round in flight. Dropping it, after success or failure, allows the next round to begin.
 struct Round {
     rounds: ReadRounds,
     readers: usize,
@@ -81,9 +83,9 @@ struct Round {
 
 impl Drop for Round {
     fn drop(&mut self) {
-        let mut gate = self.rounds.lock();
-        gate.ended(self.readers);
-        self.rounds.go_on(gate, false);
+        let mut queue = self.rounds.lock();
+        queue.end_round(self.readers);
+        self.rounds.start_round_or_timer(queue, false);
     }
 }
 
@@ -100,52 +102,52 @@ impl Round {
 
 impl ReadRounds {
     pub(crate) fn new(core: Core) -> Self {
-        Self { core, runtime: runtime::Handle::current(), gate: Arc::default() }
+        Self { core, runtime: runtime::Handle::current(), queue: Arc::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Gate> {
-        self.gate.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, RoundQueue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// As [`Core::confirm`], by a round that begins after this call.
+    /// Like [`Core::confirm`], but may share a round with other callers. The round always begins after this call.
     pub(crate) async fn confirm(&self) -> ReadIndexResult {
-        match self.enter() {
+        match self.start_or_enqueue() {
             Ok(_round) => self.core.confirm().await,
             // The sender is only dropped unused when the runtime shuts down.
             Err(answer) => answer.await.unwrap_or_else(|_| Err(ReadError::Stopped("shutting down".into()))),
         }
     }
 
-    /// The round, or where to wait for the next one.
-    fn enter(&self) -> Result<Round, oneshot::Receiver<ReadIndexResult>> {
+    /// Returns `Ok` with a round that the caller runs itself, or `Err` with the receiver for the result of a later, shared round.
+    fn start_or_enqueue(&self) -> Result<Round, oneshot::Receiver<ReadIndexResult>> {
         let (answer, waiter) = oneshot::channel();
-        let mut gate = self.lock();
-        if gate.arrived() {
+        let mut queue = self.lock();
+        if queue.add_reader() {
             return Ok(Round { rounds: self.clone(), readers: 1 });
         }
-        gate.waiting.push(answer);
-        self.go_on(gate, false);
+        queue.waiting.push(answer);
+        self.start_round_or_timer(queue, false);
         Err(waiter)
     }
 
-    /// Begins the next round if it is due, and makes sure that no reader waits long.
-    fn go_on(&self, mut gate: MutexGuard<'_, Gate>, timed_out: bool) {
-        let (next, timer) = (gate.begin(timed_out), gate.wants_timer());
-        drop(gate);
+    /// Starts the next round if enough readers are waiting. Otherwise starts the timer that limits their wait.
+    fn start_round_or_timer(&self, mut queue: MutexGuard<'_, RoundQueue>, timed_out: bool) {
+        let (next, timer) = (queue.take_ready(timed_out), queue.claim_timer());
+        drop(queue);
         if !next.is_empty() {
             let round = Round { rounds: self.clone(), readers: next.len() };
             self.runtime.spawn(round.run(next));
         }
         if timer {
-            self.runtime.spawn(self.clone().wait_for_company());
+            self.runtime.spawn(self.clone().start_round_after_timeout());
         }
     }
 
-    async fn wait_for_company(self) {
+    async fn start_round_after_timeout(self) {
         tokio::time::sleep(BATCH_WAIT_MAX).await;
-        let mut gate = self.lock();
-        gate.timed = false;
-        self.go_on(gate, true);
+        let mut queue = self.lock();
+        queue.timer_running = false;
+        self.start_round_or_timer(queue, true);
     }
 }
 
@@ -158,48 +160,48 @@ mod tests {
     use super::*;
     use crate::tests::three_nodes::{Node, TIMEOUT};
 
-    /// Adds this many readers; returns the rounds that began as a result.
-    fn arrive(gate: &mut Gate, readers: usize) -> Vec<usize> {
+    /// Adds this many readers. Returns the number of readers in each round that began as a result.
+    fn arrive(queue: &mut RoundQueue, readers: usize) -> Vec<usize> {
         let mut begun = Vec::new();
         for _ in 0..readers {
-            if gate.arrived() {
+            if queue.add_reader() {
                 begun.push(1);
                 continue;
             }
-            gate.waiting.push(oneshot::channel().0);
-            begun.push(gate.begin(false).len());
+            queue.waiting.push(oneshot::channel().0);
+            begun.push(queue.take_ready(false).len());
         }
         begun.retain(|readers| *readers > 0);
         begun
     }
 
     #[test]
-    fn many_readers_share_their_rounds_and_a_single_one_waits_for_nobody() {
-        let mut gate = Gate::default();
-        let mut under_way = VecDeque::from(arrive(&mut gate, 64));
+    fn many_readers_share_rounds_and_a_single_reader_soon_stops_waiting() {
+        let mut queue = RoundQueue::default();
+        let mut in_flight = VecDeque::from(arrive(&mut queue, 64));
         let mut rounds = Vec::new();
         while rounds.len() < 50 {
-            let readers = under_way.pop_front().unwrap_or_else(|| gate.begin(true).len());
-            assert!(readers > 0, "{} wait and nothing is under way", gate.waiting.len());
+            let readers = in_flight.pop_front().unwrap_or_else(|| queue.take_ready(true).len());
+            assert!(readers > 0, "{} wait and nothing is under way", queue.waiting.len());
             rounds.push(readers);
-            gate.ended(readers);
-            under_way.extend(Some(gate.begin(false).len()).filter(|begun| *begun > 0));
-            // They come back one after the other, while the next round may be in flight.
-            under_way.extend(arrive(&mut gate, readers));
+            queue.end_round(readers);
+            in_flight.extend(Some(queue.take_ready(false).len()).filter(|begun| *begun > 0));
+            // Each of these readers makes a new read, possibly while the next round is in flight.
+            in_flight.extend(arrive(&mut queue, readers));
         }
         assert!(rounds[1..].iter().all(|readers| *readers >= 28), "{rounds:?}");
 
-        // The other readers do not come back: a timer ends the wait, which gets shorter each time until there is none.
+        // Now only one reader remains. A timer ends each of its waits, until the estimated peak has decayed and it no longer waits.
         let mut alone = 0;
-        while gate.concurrency.present > 0 {
-            let readers = under_way.pop_front().unwrap_or_else(|| gate.begin(true).len());
-            gate.ended(readers);
+        while queue.concurrency.current > 0 {
+            let readers = in_flight.pop_front().unwrap_or_else(|| queue.take_ready(true).len());
+            queue.end_round(readers);
         }
-        while arrive(&mut gate, 1).is_empty() {
-            assert!(gate.wants_timer() && !gate.wants_timer(), "one timer is enough");
-            gate.timed = false;
-            assert_eq!(gate.begin(true).len(), 1);
-            gate.ended(1);
+        while arrive(&mut queue, 1).is_empty() {
+            assert!(queue.claim_timer() && !queue.claim_timer(), "one timer is enough");
+            queue.timer_running = false;
+            assert_eq!(queue.take_ready(true).len(), 1);
+            queue.end_round(1);
             alone += 1;
         }
         assert!(alone < 40, "{alone}");
@@ -207,17 +209,17 @@ mod tests {
 
     /// Single-threaded: spawned tasks run only while the test waits.
     #[tokio::test]
-    async fn p5_a_round_answers_only_those_that_came_before_it_began() {
+    async fn p5_a_round_answers_only_readers_that_arrived_before_it_began() {
         let node = Node::start(1).await;
         let rounds = ReadRounds::new(node.handle().core().clone());
-        let first = rounds.enter().expect("nothing is under way");
-        let mut behind = [(); 2].map(|()| rounds.enter().err().expect("a round is under way"));
+        let first = rounds.start_or_enqueue().expect("nothing is under way");
+        let mut behind = [(); 2].map(|()| rounds.start_or_enqueue().err().expect("a round is under way"));
         drop(first);
         assert!(behind.iter_mut().all(|answer| answer.try_recv().is_err()), "it began before them");
-        let last = rounds.enter().err().expect("the next round, with both, is under way");
+        let last = rounds.start_or_enqueue().err().expect("the next round, with both, is under way");
         for answer in behind.into_iter().chain([last]) {
             timeout(TIMEOUT, answer).await.expect("a round of its own").unwrap().unwrap();
         }
-        assert!(rounds.enter().is_ok(), "nobody waits, so nothing is under way");
+        assert!(rounds.start_or_enqueue().is_ok(), "nobody waits, so nothing is under way");
     }
 }

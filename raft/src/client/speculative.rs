@@ -1,4 +1,5 @@
-//! Two proposals in one append and one sync: a command, and a speculative follow-up that holds unless apply refuses it.
+//! Writes two proposals with one append and one disk sync. The second is speculative: the caller computed it before knowing the result of
+//! the first, and it is refused when applied if that guess was wrong. The leader uses this to launch a runner and place it in one step.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -14,19 +15,19 @@ use crate::record::encode_entry;
 use crate::types::{Command, TypeConfig};
 
 impl Handle {
-    /// Proposes `first` as [`Self::propose`] does, and `second` right after it, sharing its append, sync and apply. The answer to
-    /// `second` is `None` when only `first` was proposed: `second` is an optimisation that the caller must be able to do without, and is
-    /// never forwarded or retried (P7).
+    /// Proposes `first` like [`Self::propose`], and `second` directly after it in the same append. The second result is `None` if only
+    /// `first` was proposed or the outcome of `second` is unknown. The caller must be able to do without `second`: it is the decision of
+    /// this leader, so it is never forwarded or retried (rule P7 in docs/protocol.md).
     ///
     /// # Errors
-    /// As [`Self::propose`], about `first` only.
+    /// The same as [`Self::propose`]. An error refers to `first` only.
     pub async fn propose_speculative(
         &self,
         mut first: Entry,
         mut second: Entry,
     ) -> Result<(Applied, Option<Applied>), ProposeError> {
         let started = Instant::now();
-        // P4: the leader's stamp, as for any proposal; the follow-up was decided at the same time as the first.
+        // Both entries get the same timestamp from the leader's clock (rule P4), because they were decided together.
         first.at = self.stamped(first.at);
         second.at = first.at;
         let commands = [command(&first), command(&second)];
@@ -44,7 +45,7 @@ impl Handle {
                 self.shared.counters.commit.observe(started.elapsed());
                 Ok(answers)
             }
-            // Refused before anything was written: this node does not lead, or not yet.
+            // Nothing was written, because this node is not the leader or not ready yet.
             None => self.propose(first).await.map(|applied| (applied, None)),
         }
     }
@@ -61,7 +62,7 @@ impl Handle {
             Some(Err(error)) => return Err(ProposeError::Unknown(error.to_string())),
             None => return Err(ProposeError::Unknown("the core gave no answer".into())),
         };
-        // One append is applied in one batch, so this one's answer is there as well.
+        // Entries of one append are applied together, so the second reply is already available.
         let second = match answers.try_next().await {
             Ok(Some(Ok(answer))) => applied_reply(&answer.log_id, answer.response.reply).ok(),
             _ => None,

@@ -1,8 +1,8 @@
-//! A backup in one file: the state at one applied index, checksummed. It holds the cluster's signing key, so only the file's owner may
-//! read it.
+//! Writes and reads backup files. A backup holds the state at one applied index, with checksums. It contains the key of the cluster's CA,
+//! so only the file's owner may read it.
 //!
-//! The file is a magic line, then frames: length, checksum, bytes. The first frame is the header, the others are the
-//! parts of a snapshot as they go to a peer.
+//! The file starts with the line [`MAGIC`], followed by frames. Each frame has a length, a checksum and a body. The first frame is the
+//! header. The others are the parts of a snapshot, in the format in which a node sends them to a peer.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader, BufWriter, Read, Write};
@@ -27,37 +27,40 @@ use crate::types::{SnapshotMeta, Vote};
 
 const MAGIC: &[u8] = b"stratavore backup 1\n";
 
-/// A frame larger than any writer produces is corrupt: a chunk is a megabyte plus one large row.
+/// A larger frame is corrupt: the largest that is ever written is a chunk of one megabyte plus one large row.
 const FRAME_BYTES_MAX: u32 = 16 << 20;
 
-/// Only the owner: the cluster's signing key is inside.
+/// Only the owner may read the file, because it contains the key of the cluster's CA.
 const MODE: u32 = 0o600;
 
 /// A backup's metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupHeader {
     pub cluster_id: ClusterId,
-    /// P1: number and nonce of the incarnation it was taken in.
+    /// The cluster's incarnation at the time of the backup: a number that each restore or forced recovery raises (rule P1 in
+    /// docs/protocol.md).
     pub incarnation: u64,
+    /// The random value that distinguishes two incarnations with the same number.
     pub nonce: [u8; 16],
     /// The backup includes everything up to this index.
     pub index: u64,
     pub term: u64,
-    /// P22: a program that only knows an older version cannot restore it.
+    /// The cluster version in force. A program that supports only older versions cannot restore the backup (rule P22).
     pub cluster_version: u32,
-    /// Who made it.
+    /// The node that wrote the backup.
     pub node_id: NodeId,
-    /// The state's clock when it was taken.
+    /// The cluster's time when the backup was taken.
     pub at: Millis,
-    /// None if the cluster's version was too old to reserve a node for the backup (P22).
+    /// `None` if the cluster version was too old to support reserving a node.
     pub reserved: Option<ReservedNode>,
 }
 
-/// The node that a restore of this backup becomes. Registered before the backup was made, so that agents know its key (P18).
+/// The identity that the first node of a restored cluster takes. It is registered before the backup is made, because agents accept only
+/// nodes whose keys they know from the cluster (rule P18).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReservedNode {
     pub node: NodeId,
-    /// PKCS #8 in DER. It is in the backup and nowhere else.
+    /// The node's private key, as PKCS #8 in DER. Only the backup contains it.
     pub key: SecretBytes,
 }
 
@@ -101,12 +104,12 @@ impl BackupHeader {
 }
 
 impl Handle {
-    /// Writes everything that was acknowledged before the call into `path`: consistent, checksummed, readable by the owner only, synced,
-    /// and renamed into place, so that `path` is never a partial file. Works on every node that reaches the leader. `reserved` goes into
-    /// the header; its registration must be acknowledged already.
+    /// Writes a backup to `path` that includes every write acknowledged before the call. The file is synced and then renamed into place,
+    /// so `path` never holds a partial backup. Works on every node that can reach the leader. `reserved` is stored in the header, and
+    /// must already be registered in the state.
     ///
     /// # Errors
-    /// When the leader does not confirm, the state is damaged, or the disk refuses; `path` is untouched then.
+    /// When the leader does not confirm the state, the state is damaged, or a disk operation fails. `path` is then unchanged.
     pub async fn snapshot_to_file(
         &self,
         path: &Path,
@@ -134,8 +137,8 @@ fn write_file(
     let temporary = PathBuf::from(temporary);
     let write = || -> io::Result<BackupHeader> {
         let (meta, exported) = snapshot::export(store)?;
-        let header = BackupHeader { reserved: reserved.clone(), ..describe(store, &meta, &exported)? };
-        // A left-over of a crash may have other permissions.
+        let header = BackupHeader { reserved: reserved.clone(), ..build_header(store, &meta, &exported)? };
+        // A temporary file from an earlier crash may have wider permissions, so it is not reused.
         match fs::remove_file(&temporary) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
@@ -155,13 +158,13 @@ fn write_file(
         Ok(header)
     };
     write().map_err(failed).inspect_err(|_| {
-        // It may not have been created at all.
+        // The error is ignored because the file may not have been created.
         drop(fs::remove_file(&temporary));
     })
 }
 
-/// The header, from the exported rows themselves.
-fn describe(store: &StateStore, meta: &SnapshotMeta, exported: &SnapshotDir) -> io::Result<BackupHeader> {
+/// Builds the header from the exported snapshot, since the live state may have moved on.
+fn build_header(store: &StateStore, meta: &SnapshotMeta, exported: &SnapshotDir) -> io::Result<BackupHeader> {
     let state = StateDb::open_snapshot(exported.path())?.load()?;
     let missing = || io::Error::new(io::ErrorKind::InvalidData, "the state holds no cluster");
     let cluster = state.cluster().ok_or_else(missing)?;
@@ -204,7 +207,7 @@ impl Backup {
             return Err(damaged("it does not begin as a backup does"));
         }
         let body = read_frame(&mut input).map_err(|error| damaged(&error.to_string()))?;
-        Ok(Self { path: path.to_path_buf(), input, header: header_of(path, &body)? })
+        Ok(Self { path: path.to_path_buf(), input, header: decode_header(path, &body)? })
     }
 
     /// The next part of the snapshot; the trailer is the last one.
@@ -217,8 +220,8 @@ impl Backup {
     }
 }
 
-/// The header in the first frame of the file at `path`.
-pub(crate) fn header_of(path: &Path, body: &[u8]) -> Result<BackupHeader, BackupError> {
+/// Decodes the header from `body`, the first frame of a backup. `path` is used only in errors.
+pub(crate) fn decode_header(path: &Path, body: &[u8]) -> Result<BackupHeader, BackupError> {
     let damaged =
         |detail: &str| BackupError::Damaged { path: path.to_path_buf(), detail: detail.to_string() };
     let header = pb::BackupHeader::decode(body).map_err(|error| damaged(&error.to_string()))?;

@@ -1,4 +1,5 @@
-//! Creates a single-node cluster, offline.
+//! Creates the data directory of a new node before it first runs: either as the only member of a new cluster, or as a learner that will
+//! join an existing cluster.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,14 +22,14 @@ use crate::state::db::Identity;
 use crate::state::store;
 use crate::types::Member;
 
-/// What a cluster begins with.
+/// The first node and the first entry of a new cluster.
 #[derive(Debug, Clone)]
 pub struct BootstrapParams {
     pub node_id: NodeId,
     pub cluster_id: ClusterId,
     /// `HOST:PORT` under which other nodes will reach this node's raft port.
     pub raft_address: String,
-    /// The first command: `InitCluster`.
+    /// The first entry, which must hold the command `InitCluster`.
     pub first: Entry,
 }
 
@@ -36,21 +37,21 @@ pub struct BootstrapParams {
 /// everything cleanly.
 ///
 /// # Errors
-/// [`OpenError::AlreadyInitialized`] when something is there already, [`OpenError::Core`] when the first
-/// entry is refused. What was created is removed again then.
+/// [`OpenError::AlreadyInitialized`] if the directory already holds cluster data. [`OpenError::Core`] if the first entry is refused; the
+/// new files are then removed.
 pub async fn bootstrap(data_dir: &Path, params: BootstrapParams) -> Result<(), OpenError> {
     if is_initialized(data_dir) {
         return Err(OpenError::AlreadyInitialized { dir: data_dir.to_path_buf() });
     }
     let layout = Layout::new(data_dir);
-    let founded = found(&layout, params).await;
-    if founded.is_err() {
+    let result = create_cluster(&layout, params).await;
+    if result.is_err() {
         remove_all(&layout);
     }
-    founded
+    result
 }
 
-async fn found(layout: &Layout, params: BootstrapParams) -> Result<(), OpenError> {
+async fn create_cluster(layout: &Layout, params: BootstrapParams) -> Result<(), OpenError> {
     let identity = Identity { node_id: params.node_id, cluster_id: params.cluster_id };
     create_stores(layout, &identity)?;
     let stores = open_stores(layout, identity)?;
@@ -59,7 +60,7 @@ async fn found(layout: &Layout, params: BootstrapParams) -> Result<(), OpenError
     let members = BTreeMap::from([(params.node_id.0, Member { raft_address: params.raft_address })]);
     let core = |error: String| OpenError::Core(error);
     handle.raft().initialize(members).await.map_err(|error| core(error.to_string()))?;
-    // Initialising is an election in itself.
+    // `initialize` starts an election, so none has to be triggered.
     handle.wait_to_lead().await?;
     let applied = handle.propose(params.first).await.map_err(|error| core(error.to_string()))?;
     handle.shutdown().await;
@@ -69,12 +70,11 @@ async fn found(layout: &Layout, params: BootstrapParams) -> Result<(), OpenError
     }
 }
 
-/// Creates the empty databases of a node that joins an existing cluster: it takes part when the leader adds it
-/// as a learner (P21).
+/// Creates the empty databases of a node that joins an existing cluster. The node takes part once the leader adds it as a learner (rule
+/// P21 in docs/protocol.md).
 ///
 /// # Errors
-/// [`OpenError::AlreadyInitialized`] when something is there already; what was created is removed again on
-/// any other failure.
+/// [`OpenError::AlreadyInitialized`] if the directory already holds cluster data. After any other failure, the new files are removed.
 pub fn prepare_learner(data_dir: &Path, node_id: NodeId, cluster_id: ClusterId) -> Result<(), OpenError> {
     if is_initialized(data_dir) {
         return Err(OpenError::AlreadyInitialized { dir: data_dir.to_path_buf() });
@@ -83,7 +83,7 @@ pub fn prepare_learner(data_dir: &Path, node_id: NodeId, cluster_id: ClusterId) 
     create_stores(&layout, &Identity { node_id, cluster_id }).inspect_err(|_| remove_all(&layout))
 }
 
-/// Creates empty databases and the high-water mark.
+/// Creates empty log and state databases, and the high-water mark: the file that records how far the log has been synced.
 pub(crate) fn create_stores(layout: &Layout, identity: &Identity) -> Result<(), OpenError> {
     fs::create_dir_all(layout.root()).map_err(OpenError::io(layout.root()))?;
     drop(create_log(layout, identity)?);

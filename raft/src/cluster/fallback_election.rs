@@ -1,45 +1,48 @@
-//! P24: a node that may not lead does not campaign; but if it is the only running node with the last committed entry, no other can be
-//! elected. Its log and its vote are intact, so it is then elected anyway, to replicate its log to another node and hand over
-//! immediately. Leader-only work does not start meanwhile: it checks [`Handle::may_lead`] too.
+//! Lets a node that is barred from leading win an election when no other node can.
+//!
+//! A node is barred, for example, while its state differs from the majority's (rule P24 in docs/protocol.md), and it then does not
+//! campaign. But if it is the only running node with the last committed entry, no other node can be elected. Its log and its vote are
+//! intact, so it campaigns anyway, replicates its log and transfers leadership at once. The leader's background tasks do not start
+//! meanwhile, because they also check [`Handle::may_lead`].
 
 use std::sync::Weak;
 use std::time::Duration;
 
 use crate::client::handle::{Handle, Shared};
 
-/// After this many of the longest election timeouts without a leader, any other node that can win has done so. Longer than the time
-/// after which agents are disconnected, since an agent is better off elsewhere than waiting for this.
-const TIMEOUTS: u32 = 5;
+/// How many maximum election timeouts to wait without a leader. By then any other node that can win has done so. Agents are sent to other
+/// nodes earlier than this, so that they do not wait for the fallback.
+const TIMEOUTS_BEFORE_CAMPAIGN: u32 = 5;
 
-/// Checks per such timeout.
-const LOOKS: u32 = 2;
+/// How often to check within one maximum election timeout.
+const CHECKS_PER_TIMEOUT: u32 = 2;
 
-/// Runs for the node's lifetime: whether it may lead can change at any time.
+/// Runs for the node's lifetime, because the node can be barred from leading at any time.
 pub(crate) async fn run(shared: Weak<Shared>, election_max: Duration) {
     loop {
-        tokio::time::sleep(election_max / LOOKS).await;
+        tokio::time::sleep(election_max / CHECKS_PER_TIMEOUT).await;
         let Some(shared) = shared.upgrade() else { return };
         if !shared.core.may_lead() {
-            step(&Handle::of(shared), election_max).await;
+            campaign_or_transfer(&Handle::from_shared(shared), election_max).await;
         }
     }
 }
 
-async fn step(handle: &Handle, election_max: Duration) {
-    if handle.core().now().me {
+async fn campaign_or_transfer(handle: &Handle, election_max: Duration) {
+    if handle.core().current_leadership().me {
         match handle.transfer_leadership(None).await {
             Ok(leader) => tracing::info!(%leader, "another node has caught up with this one and leads"),
             Err(error) => tracing::warn!(%error, "this node leads temporarily although it is not eligible"),
         }
         return;
     }
-    if handle.since_confirmed() < TIMEOUTS * election_max {
+    if handle.since_confirmed() < TIMEOUTS_BEFORE_CAMPAIGN * election_max {
         return;
     }
     tracing::warn!(
         "no other node was elected in time: this node campaigns, to replicate its log and then hand over"
     );
-    // With a pre-vote, so that it disturbs no leader that it merely does not hear.
+    // `true` asks for a pre-vote, so that a node that is merely cut off does not depose a working leader.
     if let Err(error) = handle.raft().trigger().elect(true).await {
         tracing::debug!(%error, "no campaign");
     }
@@ -49,14 +52,14 @@ async fn step(handle: &Handle, election_max: Duration) {
 mod tests {
     use stratavore_model::NodeId;
 
-    use crate::tests::three_nodes::{TIMEOUT, agree, cluster, propose, reaches};
+    use crate::tests::three_nodes::{TIMEOUT, assert_same_state, cluster, propose, wait_until_applied};
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn p24_the_only_holder_of_a_committed_entry_is_elected_to_hand_it_over() {
+    async fn p24_a_barred_node_with_the_newest_log_is_elected_and_transfers_leadership() {
         let mut nodes = cluster().await;
         nodes.get_mut(&2).unwrap().stop().await;
         let last = propose(nodes[&1].handle(), 10..20).await;
-        reaches(&nodes[&3], last).await;
+        wait_until_applied(&nodes[&3], last).await;
         nodes[&3].handle().set_may_lead(false);
         nodes.get_mut(&1).unwrap().stop().await;
         nodes.get_mut(&2).unwrap().restart().await;
@@ -67,7 +70,7 @@ mod tests {
             tokio::time::timeout(TIMEOUT, other).await.expect("node 2 leads in the end").unwrap();
         }
         let last = propose(nodes[&2].handle(), 20..25).await;
-        agree(&nodes[&2], &nodes[&3], last).await;
+        assert_same_state(&nodes[&2], &nodes[&3], last).await;
         assert!(!nodes[&3].handle().may_lead() && !nodes[&3].handle().leadership().borrow().me);
     }
 }

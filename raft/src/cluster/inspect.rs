@@ -10,10 +10,11 @@ use crate::layout::Layout;
 use crate::state::db::StateDb;
 use crate::state::store::active_database;
 
-/// The state as it was applied last, and the members then.
+/// Returns the last applied state of the node in `data_dir`, and the Raft membership at that point.
 ///
 /// # Errors
-/// There is none, or it cannot be read.
+/// When the directory holds no state, or the state cannot be read.
+// RENAME: read_applied_state
 pub fn known(data_dir: &Path) -> Result<(State, MembershipView), OpenError> {
     let path = active_database(&Layout::new(data_dir))?;
     let read = || {

@@ -1,4 +1,5 @@
-//! Leadership: watching it, declining it, and the planned hand-over.
+//! Watches who the leader is, lets a node decline to lead, and transfers leadership to another voter on request. "The core" is the
+//! running openraft instance.
 
 use std::cmp::Reverse;
 use std::time::{Duration, Instant};
@@ -16,31 +17,31 @@ use crate::client::handle::{Handle, Leadership, Raft};
 use crate::error::TransferError;
 use crate::fatal::Fatal;
 
-/// How long a successor may take to catch up with this leader's log, while this one still leads.
+/// How long the leader waits for a successor to catch up with its log.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A successor this close behind has the rest within a round trip.
+/// A node that lags by at most this many entries counts as caught up, because it gets the rest within one round trip.
 pub(crate) const CAUGHT_UP_LAG: u64 = 100;
 
-/// How long the one hand-over may take before the next candidate is asked: a vote is two round trips and two syncs.
-const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long one transfer may take before the next candidate is tried. An election takes two round trips and two syncs.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A leader that has handed over accepts no more proposals. If no node takes over, it stops its heartbeats, so that the others hold an
-/// ordinary election; that takes a few of the longest timeouts.
-const ELECTIONS: u32 = 6;
+/// How many maximum election timeouts to wait for an ordinary election after all transfers have failed.
+const ELECTION_WAIT_TIMEOUTS: u32 = 6;
 
 /// Pause between two checks of a successor's log.
-const LOOK_PERIOD: Duration = Duration::from_millis(5);
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Handle {
-    /// Who leads and in which term, as it changes, on every node.
+    /// Watches the leader and the term. Works on every node.
     #[must_use]
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.shared.core.leadership.clone()
     }
 
-    /// Whether this node stands for election and accepts a hand-over (P24). If not, it still votes and keeps its log; and if it leads,
-    /// or is elected because no other node can be, it hands over as soon as another can take over. Not persisted across restarts.
+    /// Sets whether this node campaigns and accepts a transfer of leadership. A node whose state is damaged must not (rule P24 in
+    /// docs/protocol.md). Such a node still votes and keeps its log. If it is the leader, or is elected because no other node can be, it
+    /// transfers leadership as soon as possible. A restart resets the setting to true.
     pub fn set_may_lead(&self, may: bool) {
         self.shared.core.set_may_lead(may);
     }
@@ -51,33 +52,36 @@ impl Handle {
         self.shared.core.may_lead()
     }
 
-    /// Sets the clock with which this node stamps entries while it leads (P4), both its own and forwarded ones. Without it they keep the
-    /// time of the node that received the request.
+    /// Sets the clock from which this node, while it leads, takes the timestamps of its own and of forwarded entries (rule P4). Without a
+    /// clock, an entry keeps the time that its proposer gave it.
+    // RENAME: set_leader_clock
     pub fn set_stamp(&self, stamp: Stamp) {
         self.shared.core.set_stamp(stamp);
     }
 
-    /// The time as this node stamps it (P4), which the leader's loops decide by. `own`: the node's own clock, used if no stamp was set.
+    /// The time by the clock that [`Self::set_leader_clock`] has set, or `own` if none is set. The leader's background tasks decide by
+    /// this time.
     #[must_use]
+    // RENAME: leader_time_or
     pub fn stamped(&self, own: Millis) -> Millis {
-        self.shared.core.stamp().unwrap_or(own)
+        self.shared.core.clock_time().unwrap_or(own)
     }
 
     /// Hands leadership to `to`, or to the willing voter with the longest log, and waits until another node leads. Returns the new
     /// leader.
     ///
     /// # Errors
-    /// See [`TransferError`]; only after [`TransferError::Failed`] may leadership have moved anyway.
+    /// See [`TransferError`]. The leader may still change after [`TransferError::Failed`], but not after the other errors.
     pub async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
-        let now = self.shared.core.now();
+        let now = self.shared.core.current_leadership();
         if !now.me {
             return Err(TransferError::NotLeader { leader: now.leader });
         }
         let candidates = self.candidates(to).await?;
         let mut leadership = self.leadership();
-        let mut given_away = false;
+        let mut transfer_started = false;
         for candidate in &candidates {
-            if !self.catches_up(*candidate).await {
+            if !self.wait_until_caught_up(*candidate).await {
                 tracing::info!(node = %candidate, "is too far behind to take over");
                 continue;
             }
@@ -87,18 +91,18 @@ impl Handle {
                 .transfer_leader(candidate.0)
                 .await
                 .map_err(|error| TransferError::Failed(error.to_string()))?;
-            given_away = true;
-            if let Some(leader) = moved(&mut leadership, HAND_OVER_TIMEOUT).await {
+            transfer_started = true;
+            if let Some(leader) = wait_for_other_leader(&mut leadership, TRANSFER_TIMEOUT).await {
                 return Ok(leader);
             }
         }
-        if !given_away {
+        if !transfer_started {
             return Err(TransferError::Refused("no other voter has a log that is long enough".into()));
         }
         self.force_election(&mut leadership).await
     }
 
-    /// Voters that respond and are willing to lead, best first.
+    /// The voters that respond and are willing to lead, those with the longest log first. With `to`, only that voter is considered.
     async fn candidates(&self, to: Option<NodeId>) -> Result<Vec<NodeId>, TransferError> {
         let me = self.shared.core.id();
         let view = self.membership();
@@ -112,42 +116,44 @@ impl Handle {
             }
             voters = vec![to];
         }
-        let asked = voters.iter().map(|voter| async { (*voter, self.would_lead(*voter).await) });
-        let answers = futures::future::join_all(asked).await;
+        let requests =
+            voters.iter().map(|voter| async { (*voter, self.check_willing_to_lead(*voter).await) });
+        let answers = futures::future::join_all(requests).await;
         let reasons: Vec<String> =
             answers.iter().filter_map(|(_, answer)| answer.as_ref().err().cloned()).collect();
         let matched = self.shared.core.matched();
-        let mut able: Vec<NodeId> =
+        let mut willing: Vec<NodeId> =
             answers.into_iter().filter(|(_, answer)| answer.is_ok()).map(|(voter, _)| voter).collect();
-        able.sort_by_key(|voter| Reverse(matched.get(&voter.0).copied().unwrap_or(0)));
-        match able.is_empty() {
-            false => Ok(able),
+        willing.sort_by_key(|voter| Reverse(matched.get(&voter.0).copied().unwrap_or(0)));
+        match willing.is_empty() {
+            false => Ok(willing),
             true if reasons.is_empty() => Err(TransferError::Refused("there is no other voter".into())),
             true => Err(TransferError::Refused(reasons.join("; "))),
         }
     }
 
-    async fn would_lead(&self, node: NodeId) -> Result<(), String> {
-        let standing = self.standing(node).await?;
-        match standing {
+    async fn check_willing_to_lead(&self, node: NodeId) -> Result<(), String> {
+        let status = self.peer_status(node).await?;
+        match status {
             pb::StandingResponse { leaving: true, .. } => Err(format!("node {node} is stopping")),
             pb::StandingResponse { may_lead: false, .. } => Err(format!("node {node} may not lead")),
             _ => Ok(()),
         }
     }
 
-    async fn catches_up(&self, node: NodeId) -> bool {
-        let give_up = Instant::now() + CATCH_UP_TIMEOUT;
+    async fn wait_until_caught_up(&self, node: NodeId) -> bool {
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         while !self.is_caught_up(node) {
-            if Instant::now() >= give_up || !self.shared.core.now().me {
+            if Instant::now() >= deadline || !self.shared.core.current_leadership().me {
                 return false;
             }
-            tokio::time::sleep(LOOK_PERIOD).await;
+            tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
         }
         true
     }
 
-    /// No node took over in time, and this one is useless as a leader once it has handed over.
+    /// Stops the heartbeats, so that the other nodes hold an ordinary election. This is needed when no node took over, because openraft
+    /// accepts no more proposals once a transfer has begun.
     async fn force_election(
         &self,
         leadership: &mut watch::Receiver<Leadership>,
@@ -155,21 +161,24 @@ impl Handle {
         tracing::warn!("nobody took leadership over, leaving it to an election");
         let config = self.raft().runtime_config();
         config.heartbeat(false);
-        let wait = Duration::from_millis(self.raft().config().election_timeout_max) * ELECTIONS;
-        let leader = moved(leadership, wait).await;
+        let wait = Duration::from_millis(self.raft().config().election_timeout_max) * ELECTION_WAIT_TIMEOUTS;
+        let leader = wait_for_other_leader(leadership, wait).await;
         config.heartbeat(true);
         leader.ok_or_else(|| TransferError::Failed("no other node could be elected".into()))
     }
 }
 
 /// Waits until another node leads.
-async fn moved(leadership: &mut watch::Receiver<Leadership>, max_wait: Duration) -> Option<NodeId> {
+async fn wait_for_other_leader(
+    leadership: &mut watch::Receiver<Leadership>,
+    max_wait: Duration,
+) -> Option<NodeId> {
     let other = leadership.wait_for(|now| !now.me && now.leader.is_some());
     tokio::time::timeout(max_wait, other).await.ok()?.ok()?.leader
 }
 
-/// Turns the core's metrics into leadership, and its end into a fatal report. The core's clock is paused while this node leads alone: an
-/// idle single-node cluster would wake up fifty times a second for nothing.
+/// Follows the core's metrics. It publishes changes of leadership and this node's removal, and reports a crash of the core to `fatal`. It
+/// also pauses the core's timer while this node leads a single-node cluster, which would otherwise wake up fifty times a second.
 pub(crate) async fn watch_core(
     raft: Raft,
     leadership: watch::Sender<Leadership>,
@@ -183,7 +192,8 @@ pub(crate) async fn watch_core(
         raft.runtime_config().tick(!leads_alone(&metrics.borrow_watched()));
         let (now, failure) = {
             let core = metrics.borrow_watched();
-            // A node that catches up applies configurations from before it joined: only leaving one counts.
+            // A node that is catching up also applies configurations from before it joined. So it counts as removed only if it was a
+            // member earlier.
             let member = core.committed_membership_config.membership().get_node(&me).is_some();
             if was_member && !member {
                 removed.send_replace(true);

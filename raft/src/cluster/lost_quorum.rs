@@ -1,5 +1,8 @@
-//! `recover --accept-loss` for a cluster that has permanently lost most of its voters: one voter continues alone, with all its data,
-//! under a raised incarnation (P1, P19). The others must never start again with their old directories.
+//! Implements `stratavored recover --accept-loss --lost-quorum`, for a cluster that has permanently lost most of its voters. One voter
+//! continues alone with all its data. The other nodes must never start again with their old directories.
+//!
+//! The recovery raises the incarnation, a number by which nodes and agents tell the recovered cluster from the old one (rules P1 and P19
+//! in docs/protocol.md).
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -26,31 +29,31 @@ use crate::state::db::{Identity, StateDb, put_membership};
 use crate::state::store::active_database;
 use crate::types::{LogId, Member, Membership, StoredMembership, Vote};
 
-/// Entries applied at a time.
-const CHUNK: u64 = 1024;
+/// How many entries are applied at a time.
+const APPLY_CHUNK_ENTRIES: u64 = 1024;
 
 /// Makes this node the only member of its cluster and raises the incarnation. Its whole log is kept, including entries not known to be
 /// committed, since no node is left that could tell. The other nodes are removed. If interrupted, it must be repeated before the node
 /// runs again.
 ///
 /// # Errors
-/// When the directory holds no cluster, another one, one in which this node is no member, or nothing readable.
+/// When the directory holds no cluster, a different cluster or nothing readable, or when this node is not a member.
 pub async fn recover_lost_quorum(data_dir: &Path, params: RecoverParams) -> Result<Recovered, OpenError> {
     let layout = Layout::new(data_dir);
     let identity = Identity { node_id: params.node_id, cluster_id: params.cluster_id };
     recovering::begin(&layout, Kind::LostQuorum)?;
     let mut dropped = Vec::new();
     let stores = salvage(&layout, identity, &mut dropped)?;
-    let left = stand_alone(&layout, stores, params.node_id).await;
-    if matches!(left, Err(OpenError::NotRecoverable(_))) && dropped.is_empty() {
+    let result = become_only_member(&layout, stores, params.node_id).await;
+    if matches!(result, Err(OpenError::NotRecoverable(_))) && dropped.is_empty() {
         recovering::end(&layout)?;
     }
-    let Abandoned { others, upto, committed } = left?;
+    let Abandoned { others, last_index, committed } = result?;
     if !others.is_empty() {
         let names: Vec<String> = others.iter().map(ToString::to_string).collect();
         let names = names.join(", ");
         dropped.push(format!(
-            "what only the other members {names} had: this node's log ends at entry {upto}, and it knew {committed} to \
+            "what only the other members {names} had: this node's log ends at entry {last_index}, and it knew {committed} to \
              be committed"
         ));
         dropped.push(format!(
@@ -63,25 +66,27 @@ pub async fn recover_lost_quorum(data_dir: &Path, params: RecoverParams) -> Resu
     Ok(recovered)
 }
 
-/// The nodes and log positions that the recovery leaves behind.
+/// The removed members, and the log positions that are reported to the operator.
 struct Abandoned {
     others: Vec<NodeId>,
-    /// The last entry in this node's log, and the last that it knew to be committed.
-    upto: u64,
+    /// The index of the last entry in this node's log.
+    last_index: u64,
+    /// The index of the last entry that this node knew to be committed.
     committed: u64,
 }
 
-/// Applies the whole log, then starts a new log after it.
-async fn stand_alone(layout: &Layout, stores: Stores, me: NodeId) -> Result<Abandoned, OpenError> {
+/// Applies the whole log, makes this node the only member, and starts an empty log after the last entry.
+async fn become_only_member(layout: &Layout, stores: Stores, me: NodeId) -> Result<Abandoned, OpenError> {
     let failed = OpenError::io(layout.root());
-    let known = stores.state.image().applied.max(stores.log.committed());
+    let known_committed = stores.state.image().applied.max(stores.log.committed());
     let (applied, membership) = apply_all(&stores).await.map_err(failed)?;
-    let nothing = || OpenError::NotRecoverable("this node has applied nothing yet".into());
-    let applied = applied.ok_or_else(nothing)?;
+    let nothing_applied = || OpenError::NotRecoverable("this node has applied nothing yet".into());
+    let applied = applied.ok_or_else(nothing_applied)?;
     let removed = stores.state.image().state.node(me).is_some_and(|node| node.removed);
-    let own = membership.membership().get_node(&me.0).cloned().filter(|_| !removed).ok_or_else(|| {
-        OpenError::NotRecoverable(format!("node {me} is no member of this cluster: recover one that is"))
-    })?;
+    let own_member =
+        membership.membership().get_node(&me.0).cloned().filter(|_| !removed).ok_or_else(|| {
+            OpenError::NotRecoverable(format!("node {me} is no member of this cluster: recover one that is"))
+        })?;
     let others = membership.nodes().map(|(id, _)| NodeId(*id)).filter(|id| *id != me).collect();
     let closed = [stores.log.closed(), stores.state.closed()];
     drop(stores);
@@ -89,28 +94,33 @@ async fn stand_alone(layout: &Layout, stores: Stores, me: NodeId) -> Result<Aban
         // The sender is dropped when the database is closed; it never sends.
         while closed.changed().await.is_ok() {}
     }
-    write(layout, me, applied, own).map_err(OpenError::io(layout.root()))?;
+    write_single_member_state(layout, me, applied, own_member).map_err(OpenError::io(layout.root()))?;
     let index = |id: Option<LogId>| id.map_or(0, |id| id.index());
-    Ok(Abandoned { others, upto: applied.index(), committed: index(known) })
+    Ok(Abandoned { others, last_index: applied.index(), committed: index(known_committed) })
 }
 
 async fn apply_all(stores: &Stores) -> io::Result<(Option<LogId>, StoredMembership)> {
-    let upto = stores.log.last().next_index();
+    let end_index = stores.log.last().next_index();
     loop {
         let next = stores.state.image().applied.next_index();
-        if next >= upto {
+        if next >= end_index {
             break;
         }
-        let entries = stores.log.entries(next, (next + CHUNK).min(upto))?;
+        let entries = stores.log.entries(next, (next + APPLY_CHUNK_ENTRIES).min(end_index))?;
         stores.state.apply(&entries, drop).await?;
     }
     let image = stores.state.image();
     Ok((image.applied, image.membership.clone()))
 }
 
-fn write(layout: &Layout, me: NodeId, applied: LogId, own: Member) -> io::Result<()> {
-    let membership =
-        Membership::new(vec![[me.0].into()], BTreeMap::from([(me.0, own)])).map_err(io::Error::other)?;
+fn write_single_member_state(
+    layout: &Layout,
+    me: NodeId,
+    applied: LogId,
+    own_member: Member,
+) -> io::Result<()> {
+    let membership = Membership::new(vec![[me.0].into()], BTreeMap::from([(me.0, own_member)]))
+        .map_err(io::Error::other)?;
     {
         let state = StateDb::open(&active_database(layout).map_err(io::Error::other)?, false)
             .map_err(io::Error::other)?;
@@ -118,11 +128,11 @@ fn write(layout: &Layout, me: NodeId, applied: LogId, own: Member) -> io::Result
         let mut batch = WriteBatch::default();
         put_membership(raw, &mut batch, &StoredMembership::new(Some(applied), membership))?;
         raw.write(batch).map_err(to_io)?;
-        // No log will back this state, so the state itself must be on disk.
+        // The log is deleted below and can no longer repair the state, so the state must be synced first.
         raw.flush_wal(true).map_err(to_io)?;
     }
     sync_point::reached();
-    // The snapshots name the old members; the next start builds one that does not.
+    // The snapshots list the old members. The next start builds a new snapshot.
     fs::remove_dir_all(layout.snapshots())?;
     sync_point::reached();
     let log = db::open_log(&layout.log(), false, Recovery::RefuseDamage).map_err(io::Error::other)?;

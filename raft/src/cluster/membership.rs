@@ -1,4 +1,5 @@
-//! Raft membership. Changes happen one at a time, by compare-and-swap on the previous one (P21).
+//! Reads and changes the Raft membership. Changes happen one at a time (rule P21 in docs/protocol.md): each takes the [`MembershipView`]
+//! that the caller last read, and fails if the membership has changed since.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,11 +26,11 @@ pub struct MemberInfo {
     pub voter: bool,
 }
 
-/// The configuration, and the version that a change must name.
+/// The members at one moment. Every change takes this view, to detect a concurrent change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MembershipView {
     pub members: Vec<MemberInfo>,
-    /// A change is in progress.
+    /// Whether a change of voters is in progress (Raft's joint consensus).
     pub joint: bool,
     version: Option<LogId>,
 }
@@ -39,9 +40,9 @@ pub struct MembershipView {
 pub struct MemberProgress {
     pub node: NodeId,
     pub voter: bool,
-    /// Its log is known to agree with the leader's up to here; 0 when nothing is known.
+    /// The highest index up to which the member's log is known to match the leader's; 0 if nothing is known.
     pub matched: u64,
-    /// Entries of the leader's log after that.
+    /// The number of entries in the leader's log after `matched`.
     pub lag: u64,
 }
 
@@ -85,7 +86,7 @@ impl Handle {
     /// Adds a node as a learner, or changes a learner's address.
     ///
     /// # Errors
-    /// See [`MembershipError`]; a conflict means that `seen` is not the newest configuration any more.
+    /// See [`MembershipError`]. A conflict means that the membership has changed since `seen` was read.
     pub async fn add_learner(
         &self,
         seen: &MembershipView,
@@ -96,7 +97,7 @@ impl Handle {
         self.change(seen, ChangeMembers::AddNodes(nodes)).await
     }
 
-    /// Tells all members the new address of the member `node` (P21).
+    /// Tells all members the new address of the member `node` (rule P21).
     ///
     /// # Errors
     /// See [`MembershipError`].
@@ -110,11 +111,12 @@ impl Handle {
         self.change(seen, ChangeMembers::SetNodes(nodes)).await
     }
 
-    /// Makes exactly these members the voters, in one joint change: this is how learners are promoted in pairs and a dead voter is
-    /// exchanged for a learner (P21). Members left out stay as learners, since losing the vote and leaving are separate steps.
+    /// Makes exactly these members the voters, in one joint change. The leader uses this to promote learners in pairs and to replace a
+    /// dead voter with a learner. Voters that are left out become learners; removing them is a separate step.
     ///
     /// # Errors
     /// See [`MembershipError`].
+    // RENAME: set_voters
     pub async fn set_votes(
         &self,
         seen: &MembershipView,
@@ -136,7 +138,7 @@ impl Handle {
     #[must_use]
     pub fn progress(&self) -> Vec<MemberProgress> {
         let core = self.core();
-        if !core.now().me {
+        if !core.current_leadership().me {
             return Vec::new();
         }
         let (last, matched) = (core.last_log(), core.matched());
@@ -149,7 +151,7 @@ impl Handle {
         self.membership().members.into_iter().map(progress).collect()
     }
 
-    /// Whether a member's log is so close to this leader's that it may get a vote (P21).
+    /// Whether a member's log is close enough to this leader's for the member to become a voter.
     #[must_use]
     pub fn is_caught_up(&self, node: NodeId) -> bool {
         let caught_up = |progress: &MemberProgress| progress.matched > 0 && progress.lag <= CAUGHT_UP_LAG;

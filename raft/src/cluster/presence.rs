@@ -1,5 +1,5 @@
-//! Finds out which voters are up, and which of them are about to stop (P13). The nodes are asked directly, at a planned stop and after
-//! it, so this costs nothing in between.
+//! Finds out which voters are running, and which of them are shutting down. A node uses this around a planned stop to learn whether the
+//! cluster keeps its quorum (rule P13 in docs/protocol.md). The voters are asked on demand, so there is no cost at other times.
 
 use std::time::Duration;
 
@@ -10,13 +10,13 @@ use stratavore_proto::raft as pb;
 use crate::client::handle::Handle;
 
 /// How long a node may take to report its status.
-const STANDING_TIMEOUT: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The voters, as this node sees them now.
+/// Counts of the voters, as this node sees them now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Presence {
     pub voters: usize,
-    /// They answer.
+    /// Voters that respond.
     pub present: usize,
     /// Voters that respond and were not told to stop.
     pub staying: usize,
@@ -29,7 +29,7 @@ impl Presence {
         self.present > self.voters / 2
     }
 
-    /// Whether something can still be committed once the leaving voters are gone.
+    /// Whether a quorum remains once the voters that are shutting down have stopped.
     #[must_use]
     pub const fn keeps_quorum(&self) -> bool {
         self.staying > self.voters / 2
@@ -37,8 +37,8 @@ impl Presence {
 }
 
 impl Handle {
-    /// Marks this node as told to stop. Call it before [`Self::presence`]: when several nodes stop concurrently, the last to ask then
-    /// knows of all the others.
+    /// Marks this node as shutting down. Call it before [`Self::presence`]: when several nodes stop concurrently, the last one to ask
+    /// then knows about all the others.
     pub fn set_leaving(&self) {
         self.core().set_leaving();
     }
@@ -48,27 +48,27 @@ impl Handle {
         let (me, view) = (self.core().id(), self.membership());
         let voters: Vec<NodeId> = view.voters().collect();
         let others = voters.iter().copied().filter(|voter| *voter != me);
-        let answers = join_all(others.map(|voter| self.standing(voter))).await;
+        let answers = join_all(others.map(|voter| self.peer_status(voter))).await;
         let mut presence = Presence { voters: voters.len(), present: 0, staying: 0 };
         if voters.contains(&me) {
             presence.count(self.core().is_leaving());
         }
-        for standing in answers.into_iter().flatten() {
-            presence.count(standing.leaving);
+        for status in answers.into_iter().flatten() {
+            presence.count(status.leaving);
         }
         presence
     }
 
-    /// A node's own report of its status.
+    /// Asks a node whether it may lead and whether it is shutting down.
     ///
     /// # Errors
     /// A human-readable reason why the node did not answer.
-    pub(crate) async fn standing(&self, node: NodeId) -> Result<pb::StandingResponse, String> {
+    pub(crate) async fn peer_status(&self, node: NodeId) -> Result<pb::StandingResponse, String> {
         let member = self.member(node).ok_or_else(|| format!("node {node} is not known"))?;
         let mut client = self.shared.forwarder.network().client(node.0, &member.raft_address);
         let call = client.standing(pb::StandingRequest {});
-        match tokio::time::timeout(STANDING_TIMEOUT, call).await {
-            Ok(Ok(standing)) => Ok(standing.into_inner()),
+        match tokio::time::timeout(STATUS_TIMEOUT, call).await {
+            Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => Err(format!("node {node} does not answer: {}", status.message())),
             Err(_) => Err(format!("node {node} does not answer")),
         }
@@ -90,7 +90,7 @@ mod tests {
     use crate::tests::three_nodes::cluster;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn p13_whoever_is_the_last_to_be_told_to_stop_knows_of_the_others() {
+    async fn p13_the_last_node_to_stop_sees_that_the_others_are_stopping() {
         let mut nodes = cluster().await;
         let all = nodes[&1].handle().presence().await;
         assert_eq!(all, Presence { voters: 3, present: 3, staying: 3 });

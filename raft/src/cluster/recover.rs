@@ -1,5 +1,9 @@
-//! `recover --accept-loss`: makes the node of a one-node cluster usable again after damage or truncation, keeping what is readable, and
-//! raises the incarnation so that nothing from before can be mistaken for current (P1, P19).
+//! Implements `stratavored recover --accept-loss`, which makes the node of a single-node cluster usable again after its files were
+//! damaged or truncated. It keeps what is readable. It then raises the incarnation, a number by which nodes and agents tell the recovered
+//! cluster from the old one (rules P1 and P19 in docs/protocol.md).
+//!
+//! The high-water mark, or "mark", is a file outside the log that records how far the log had been synced. It shows which acknowledged
+//! entries are lost.
 
 use std::fs;
 use std::io;
@@ -37,9 +41,9 @@ use crate::types::Vote;
 pub struct RecoverParams {
     pub node_id: NodeId,
     pub cluster_id: ClusterId,
-    /// Random nonce of the new incarnation.
+    /// A random value that distinguishes the new incarnation from any other with the same number.
     pub nonce: [u8; 16],
-    /// The wall clock.
+    /// The current wall-clock time.
     pub at: Millis,
 }
 
@@ -48,22 +52,22 @@ pub struct RecoverParams {
 pub struct Recovered {
     /// The new incarnation.
     pub incarnation: u64,
-    /// Index of the last entry that was kept, before the new ones.
+    /// The index of the last entry that survived. The entries of the recovery itself follow it.
     pub last_kept: u64,
     /// The known losses, one human-readable sentence each.
     pub dropped: Vec<String>,
 }
 
-/// Accepts what the data directory still holds and raises the incarnation. Damaged databases are set aside with the suffix `.damaged`.
-/// If interrupted, it must be repeated before the node runs again; an interrupted recovery from a lost quorum is continued, whichever
-/// kind is requested.
+/// Keeps what is readable in the data directory, and raises the incarnation. Damaged databases are renamed with the suffix `.damaged`. An
+/// interrupted recovery must be repeated before the node runs again. If the interrupted one was [`recover_lost_quorum`], this function
+/// continues that one.
 ///
 /// # Errors
-/// When the directory holds no cluster, another one, or one with more than one voter, or when neither log
-/// nor state can be read.
+/// When the directory holds no cluster, a different cluster or a cluster with other voters, or when neither the log nor the state can be
+/// read.
 pub async fn recover_accept_loss(data_dir: &Path, params: RecoverParams) -> Result<Recovered, OpenError> {
     let layout = Layout::new(data_dir);
-    if recovering::begun(&layout)? == Some(Kind::LostQuorum) {
+    if recovering::unfinished(&layout)? == Some(Kind::LostQuorum) {
         return recover_lost_quorum(data_dir, params).await;
     }
     let identity = Identity { node_id: params.node_id, cluster_id: params.cluster_id };
@@ -72,44 +76,45 @@ pub async fn recover_accept_loss(data_dir: &Path, params: RecoverParams) -> Resu
     let stores = salvage(&layout, identity, &mut dropped)?;
     let voters: Vec<u64> = stores.state.image().membership.voter_ids().collect();
     if voters.iter().any(|voter| *voter != params.node_id.0) {
-        // If something was dropped, the log has less than this node acknowledged, and nothing else records that any more (P19).
+        // If data was dropped, the recovery stays marked as unfinished so that the node cannot start. Its log now lacks entries that it
+        // acknowledged, and the rewritten mark no longer shows that.
         if dropped.is_empty() {
             recovering::end(&layout)?;
         }
         return Err(OpenError::OtherVoters { dir: data_dir.to_path_buf(), voters: voters.len() });
     }
-    let recovered = raise(stores, params, dropped, false).await?;
+    let recovered = commit_recovery(stores, params, dropped, false).await?;
     recovering::end(&layout)?;
     Ok(recovered)
 }
 
-/// Opens the salvaged databases, raises the incarnation, and removes the other nodes: their keys and their state from an older
-/// incarnation must not come back (P1).
+/// Opens the repaired databases, raises the incarnation, and removes all other nodes from the state, so that they cannot rejoin with
+/// their data from the old incarnation.
 pub(crate) async fn raise_incarnation_alone(
     layout: &Layout,
     params: RecoverParams,
     dropped: Vec<String>,
 ) -> Result<Recovered, OpenError> {
     let identity = Identity { node_id: params.node_id, cluster_id: params.cluster_id };
-    raise(open_stores(layout, identity)?, params, dropped, true).await
+    commit_recovery(open_stores(layout, identity)?, params, dropped, true).await
 }
 
-async fn raise(
+async fn commit_recovery(
     stores: Stores,
     params: RecoverParams,
     dropped: Vec<String>,
-    alone: bool,
+    remove_others: bool,
 ) -> Result<Recovered, OpenError> {
     let (handle, server) = start(stores, RaftTimings::default(), None).await?;
     drop(server);
     let last_kept = handle.metrics().last_applied;
     let n = handle.read(model::State::incarnation) + 1;
-    let reason = if alone { "recover --accept-loss --lost-quorum" } else { "recover --accept-loss" };
+    let reason = if remove_others { "recover --accept-loss --lost-quorum" } else { "recover --accept-loss" };
     let raise = RaiseIncarnation { n, nonce: params.nonce, reason: reason.into() };
-    let left_behind = |node: &&model::NodeRecord| !node.removed && node.id != params.node_id;
+    let is_other_node = |node: &&model::NodeRecord| !node.removed && node.id != params.node_id;
     let others: Vec<_> = handle.read(|state| {
-        let alone = alone && state.node(params.node_id).is_some();
-        state.nodes().filter(left_behind).map(|node| node.id).filter(|_| alone).collect()
+        let remove_others = remove_others && state.node(params.node_id).is_some();
+        state.nodes().filter(is_other_node).map(|node| node.id).filter(|_| remove_others).collect()
     });
     let removals = others.into_iter().map(|node| Command::RemoveNode(RemoveNode { node }));
     for command in std::iter::once(Command::RaiseIncarnation(raise)).chain(removals) {
@@ -120,7 +125,7 @@ async fn raise(
     Ok(Recovered { incarnation: n, last_kept, dropped })
 }
 
-/// Commits an entry that must not be refused.
+/// Commits an entry, and turns a refusal of its command into an error.
 pub(crate) async fn propose(handle: &Handle, entry: Entry) -> Result<(), OpenError> {
     let name = entry.command.name();
     let applied = handle.propose(entry).await.map_err(|error| OpenError::Core(error.to_string()))?;
@@ -130,6 +135,7 @@ pub(crate) async fn propose(handle: &Handle, entry: Entry) -> Result<(), OpenErr
     }
 }
 
+/// Opens both databases as far as they are readable, and resets the mark to match. Appends a sentence to `dropped` for each loss.
 pub(crate) fn salvage(
     layout: &Layout,
     identity: Identity,
@@ -158,7 +164,8 @@ fn replace_mark(layout: &Layout) -> Result<MarkFile, OpenError> {
     }
 }
 
-/// Opens the state; a damaged database is put aside and rebuilt from the newest snapshot and the log.
+/// Opens the state database. A damaged one is renamed and replaced by an empty one, which openraft refills from the newest snapshot and
+/// the log.
 fn salvage_state(
     layout: &Layout,
     identity: &Identity,
@@ -175,10 +182,10 @@ fn salvage_state(
     if let Ok(path) = store::active_database(layout)
         && path.exists()
     {
-        put_aside(&path)?;
+        rename_damaged(&path)?;
     }
     dropped.push(format!("the state database ({damage}); it is rebuilt from snapshot and log"));
-    store::create_beside(layout, identity)?;
+    store::create_replacement(layout, identity)?;
     open()
 }
 
@@ -195,7 +202,7 @@ fn salvage_log(
         .and_then(|log| Ok((scan(&path, &log)?, log)))
         .map(|(scan, log)| (log, scan));
     let (log, tail) = match opened {
-        Ok((log, Scan::Sound(tail))) => (log, tail),
+        Ok((log, Scan::Intact(tail))) => (log, tail),
         Ok((log, Scan::Damaged { tail, index, error })) => {
             dropped.push(format!("log entries from {index} on ({error})"));
             let end = u64::MAX.to_be_bytes();
@@ -210,14 +217,14 @@ fn salvage_log(
         Err(OpenError::Corrupt { file, detail, .. }) => {
             dropped.push(format!("the whole log ({}: {detail})", file.display()));
             if path.exists() {
-                put_aside(&path)?;
+                rename_damaged(&path)?;
             }
             (create_log(layout, identity)?, Tail::default())
         }
         Err(other) => return Err(other),
     };
     identity.check(&path, read_cell(&log, Cell::Identity).map_err(OpenError::io(&path))?)?;
-    let tail = settle(&log, tail, state, acknowledged, dropped).map_err(OpenError::io(&path))?;
+    let tail = reconcile_log(&log, tail, state, acknowledged, dropped).map_err(OpenError::io(&path))?;
     Ok((log, tail))
 }
 
@@ -226,7 +233,7 @@ fn scan(path: &Path, log: &DB) -> Result<Scan, OpenError> {
 }
 
 /// Makes the kept log consistent with the kept state and the votes that were cast.
-fn settle(
+fn reconcile_log(
     log: &DB,
     mut tail: Tail,
     state: &StateStore,
@@ -235,9 +242,9 @@ fn settle(
 ) -> io::Result<Tail> {
     let mut batch = WriteBatch::default();
     let meta = family(log, META)?;
-    let have = tail.last.max(tail.purged).max(state.image().applied);
-    if have < acknowledged.last {
-        let (kept, acknowledged) = (have.next_index(), acknowledged.last.next_index());
+    let last_kept = tail.last.max(tail.purged).max(state.image().applied);
+    if last_kept < acknowledged.last {
+        let (kept, acknowledged) = (last_kept.next_index(), acknowledged.last.next_index());
         dropped.push(format!("entries {kept} to {} that were acknowledged", acknowledged.saturating_sub(1)));
     }
     // A new term must be above every term in which this node has voted.
@@ -256,13 +263,13 @@ fn settle(
         batch.put_cf(meta, Cell::Purged.key(), Cell::Purged.seal(&log_id_to_pb(&applied).encode_to_vec()));
         tail.purge(applied);
     }
-    if tail.committed > have {
-        tail.committed = have;
-        if let Some(have) = have {
+    if tail.committed > last_kept {
+        tail.committed = last_kept;
+        if let Some(last_kept) = last_kept {
             batch.put_cf(
                 meta,
                 Cell::Committed.key(),
-                Cell::Committed.seal(&log_id_to_pb(&have).encode_to_vec()),
+                Cell::Committed.seal(&log_id_to_pb(&last_kept).encode_to_vec()),
             );
         }
     }
@@ -272,7 +279,7 @@ fn settle(
 }
 
 /// Renames a damaged directory, so that an expert can still look at it.
-fn put_aside(path: &Path) -> Result<(), OpenError> {
+fn rename_damaged(path: &Path) -> Result<(), OpenError> {
     let mut name = path.as_os_str().to_owned();
     name.push(".damaged");
     let aside = PathBuf::from(name);

@@ -1,6 +1,8 @@
-//! Marks a forced recovery as unfinished. Until it finishes, the directory holds neither the old node nor the new one, and may look like
-//! a healthy single-node cluster under the old incarnation (P1). So a marker file keeps the node from running until the recovery has
-//! been repeated.
+//! A marker file for a forced recovery (`stratavored recover`) that has not finished.
+//!
+//! A half-recovered directory can look like a healthy single-node cluster whose incarnation was not yet raised. The incarnation is the
+//! number by which agents tell the recovered cluster from the old one (rule P1 in docs/protocol.md). So the marker keeps the node from
+//! starting until the recovery has been repeated.
 
 use std::fs;
 use std::io;
@@ -12,7 +14,9 @@ use crate::layout::{Layout, replace_file, sync_dir};
 /// The kind of recovery requested with `--accept-loss`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
+    /// The cluster had a single voter, whose files are damaged.
     Alone,
+    /// The cluster has lost most of its voters, and this one continues alone.
     LostQuorum,
 }
 
@@ -25,20 +29,20 @@ impl Kind {
     }
 }
 
-/// Call before anything is changed.
+/// Creates the marker. Call it before the recovery changes anything.
 pub(crate) fn begin(layout: &Layout, kind: Kind) -> Result<(), OpenError> {
     let path = layout.recovering();
     replace_file(&path, kind.flags().as_bytes()).map_err(OpenError::io(path))
 }
 
-/// Call when the recovery has finished, or has changed nothing.
+/// Removes the marker. Call it when the recovery has finished, or has failed without changing anything.
 pub(crate) fn end(layout: &Layout) -> Result<(), OpenError> {
     let path = layout.recovering();
     fs::remove_file(&path).and_then(|()| sync_dir(layout.root())).map_err(OpenError::io(path))
 }
 
-/// What was begun here.
-pub(crate) fn begun(layout: &Layout) -> Result<Option<Kind>, OpenError> {
+/// The kind of the unfinished recovery in this directory, if there is one.
+pub(crate) fn unfinished(layout: &Layout) -> Result<Option<Kind>, OpenError> {
     let path = layout.recovering();
     match fs::read_to_string(&path) {
         Ok(flags) if flags.trim() == Kind::Alone.flags() => Ok(Some(Kind::Alone)),
@@ -55,9 +59,9 @@ pub fn is_half_recovered(data_dir: &Path) -> bool {
 }
 
 /// # Errors
-/// [`OpenError::HalfRecovered`].
-pub(crate) fn refuse(layout: &Layout) -> Result<(), OpenError> {
-    match begun(layout)? {
+/// [`OpenError::HalfRecovered`] if the marker exists.
+pub(crate) fn check_finished(layout: &Layout) -> Result<(), OpenError> {
+    match unfinished(layout)? {
         Some(kind) => Err(OpenError::HalfRecovered { dir: layout.root().to_path_buf(), flags: kind.flags() }),
         None => Ok(()),
     }

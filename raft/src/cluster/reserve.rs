@@ -1,5 +1,5 @@
-//! The reserve file (P26): disk space that is released when the disk is full, so that the node can be started and administered instead
-//! of failing to open.
+//! The reserve file, which occupies some disk space and is deleted when the disk is full. The node can then still start, so that an
+//! operator can clean up through it (rule P26 in docs/protocol.md).
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -7,14 +7,14 @@ use std::path::Path;
 
 use rustix::fs::FallocateFlags;
 
-/// Opening both databases writes two manifests, two write-ahead logs and flushed memtables: below 32 MiB
-/// with the write buffers of `db.rs`.
+/// Enough to open both databases. That writes two manifests, two write-ahead logs and the flushed memtables, which stay below 32 MiB with
+/// the buffer sizes in `db.rs`.
 pub(crate) const RESERVE_BYTES: usize = 32 << 20;
 
 /// Makes sure that the file exists at full size, with blocks allocated: a sparse file would reserve nothing.
 ///
 /// # Errors
-/// When the disk is full or refuses; a partial file is removed again.
+/// When the disk is full or the write fails. A partial file is removed.
 pub(crate) fn ensure(path: &Path) -> io::Result<()> {
     if fs::metadata(path).is_ok_and(|meta| meta.len() == RESERVE_BYTES as u64) {
         return Ok(());
@@ -27,7 +27,7 @@ pub(crate) fn ensure(path: &Path) -> io::Result<()> {
 fn fill(path: &Path) -> io::Result<()> {
     let mut file = File::create(path)?;
     match rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, RESERVE_BYTES as u64) {
-        // A file system that cannot allocate without writing.
+        // This file system does not support `fallocate`, so write zeros instead.
         Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => {}
         other => return Ok(other?),
     }
@@ -38,7 +38,7 @@ fn fill(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Releases the space; false when there was none to release.
+/// Deletes the file. Returns false if that failed, usually because it does not exist.
 pub(crate) fn free(path: &Path) -> bool {
     fs::remove_file(path).is_ok()
 }
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn p26_the_reserve_has_blocks_and_is_given_back_once() {
+    fn p26_the_reserve_file_has_allocated_blocks_and_is_freed_once() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("reserve");
         ensure(&path).unwrap();

@@ -1,4 +1,5 @@
-//! Restores a backup as a single-node cluster, under a raised incarnation (P1, P30).
+//! Restores a backup as a new single-node cluster. The restore raises the incarnation, a number by which nodes and agents tell the
+//! restored cluster from the old one (rules P1 and P30 in docs/protocol.md).
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -32,19 +33,20 @@ use crate::types::{LogId, Member, Membership, StoredMembership, Vote};
 /// The first node of the restored cluster.
 #[derive(Debug, Clone)]
 pub struct RestoreParams {
-    /// A number that the cluster has never used: `ClusterRecord::next_node` of the backup or above.
+    /// An id that the cluster has never used: at least the backup's `ClusterRecord::next_node`.
     pub node_id: NodeId,
-    /// The cluster that the backup must belong to; none accepts any.
+    /// The cluster that the backup must belong to. `None` accepts any cluster.
     pub cluster_id: Option<ClusterId>,
     /// `HOST:PORT` under which other nodes will reach this node's raft port.
     pub raft_address: String,
-    /// Random nonce of the new incarnation.
+    /// A random value that distinguishes the new incarnation from any other with the same number.
     pub nonce: [u8; 16],
-    /// P1: the new incarnation is at least this, where the old cluster is known to have gone further than the backup.
+    /// The lowest acceptable new incarnation. It matters if the old cluster raised its incarnation after the backup was taken.
     pub incarnation_min: u64,
-    /// The wall clock.
+    /// The current wall-clock time.
     pub at: Millis,
-    /// Proposed in order once the incarnation is raised, e.g. the new node's registration.
+    /// Entries to propose, in order, once the incarnation is raised. One example is the registration of the new node.
+    // RENAME: follow_up_entries
     pub then: Vec<Entry>,
 }
 
@@ -64,11 +66,12 @@ pub fn read_backup_header(file: &Path) -> Result<BackupHeader, BackupError> {
     Ok(Backup::open(file)?.header)
 }
 
-/// Writes the backup into an empty data directory, as the only voter of its cluster, and raises the incarnation (P1). `plan` sees the
-/// backup's verified content, and returns the cluster's first node and anything else that the caller wants from the backup.
+/// Restores the backup into an empty data directory, with this node as the only voter, and raises the incarnation. `plan` is called with
+/// the backup's verified header and state. It returns the parameters of the restore, and any value that the caller wants to take from the
+/// backup.
 ///
 /// # Errors
-/// Also when `plan` refuses. Anything already created is removed then.
+/// When the backup is unusable, the directory is not empty, or `plan` returns an error. Files that were already created are removed.
 pub async fn restore_from_file<P, T>(
     file: &Path,
     data_dir: &Path,
@@ -99,7 +102,7 @@ where
         let layout = layout.clone();
         tokio::task::spawn_blocking(move || write_stores(&layout, backup, plan))
     };
-    let (params, more) = written.await.map_err(|error| OpenError::Core(error.to_string()))??;
+    let (params, extracted) = written.await.map_err(|error| OpenError::Core(error.to_string()))??;
     let identity = Identity { node_id: params.node_id, cluster_id: header.cluster_id };
     let stores = open_stores(layout, identity)?;
     let (handle, server) = start(stores, RaftTimings::default(), None).await?;
@@ -117,10 +120,10 @@ where
         propose(&handle, entry).await?;
     }
     handle.shutdown().await;
-    Ok((Restored { backup: header, incarnation: n }, more))
+    Ok((Restored { backup: header, incarnation: n }, extracted))
 }
 
-/// Writes the backup's state, an empty log after it, and a matching high-water mark.
+/// Writes the backup's state, an empty log that continues after it, and the high-water mark file, which records the log's end.
 fn write_stores<T>(
     layout: &Layout,
     mut backup: Backup,
@@ -132,7 +135,7 @@ fn write_stores<T>(
     let state = StateDb::open_snapshot(received.snapshot.path()).and_then(|store| store.load());
     let state = state
         .map_err(|error| BackupError::Damaged { path: backup.path.clone(), detail: error.to_string() })?;
-    let (params, more) = plan(&backup.header, &state).map_err(BackupError::Refused)?;
+    let (params, extracted) = plan(&backup.header, &state).map_err(BackupError::Refused)?;
     drop(state);
     if let Some(expected) = params.cluster_id.as_ref().filter(|id| **id != backup.header.cluster_id) {
         return Err(BackupError::OtherCluster {
@@ -144,7 +147,7 @@ fn write_stores<T>(
     let identity = Identity { node_id: params.node_id, cluster_id: backup.header.cluster_id };
     let applied = write_state(layout, &identity, received, &params.raft_address)?;
     let log = create_log(layout, &identity)?;
-    // The one voter has voted in the backup's last term, so its next one is above every entry.
+    // Record a vote in the backup's last term, so that this node's next term is above that of every restored entry.
     let vote = Vote::new_committed(applied.committed_leader_id().term, identity.node_id.0);
     let write = || -> io::Result<()> {
         let mut batch = WriteBatch::default();
@@ -159,7 +162,7 @@ fn write_stores<T>(
         sync_dir(layout.root())
     };
     write().map_err(failed)?;
-    Ok((params, more))
+    Ok((params, extracted))
 }
 
 fn write_state(
@@ -170,7 +173,7 @@ fn write_state(
 ) -> Result<LogId, BackupError> {
     let member = Member { raft_address: raft_address.to_owned() };
     let members = BTreeMap::from([(identity.node_id.0, member)]);
-    let place = || -> io::Result<LogId> {
+    let install = || -> io::Result<LogId> {
         let wrong = || io::Error::new(io::ErrorKind::InvalidData, "the backup has no position");
         let applied = received.meta.last_log_id.ok_or_else(wrong)?;
         let name = database_name(1);
@@ -185,33 +188,34 @@ fn write_state(
             put_identity(db, &mut batch, identity)?;
             put_membership(db, &mut batch, &StoredMembership::new(Some(applied), membership))?;
             db.write(batch).map_err(to_io)?;
-            // No log backs this state, so the state itself must be on disk.
+            // There is no log from which this state could be repaired, so it must be synced now.
             db.flush_wal(true).map_err(to_io)?;
         }
         sync_tree(&path)?;
         replace_file(&layout.active(), name.as_bytes())?;
         Ok(applied)
     };
-    place().map_err(BackupError::io(layout.root()))
+    install().map_err(BackupError::io(layout.root()))
 }
 
-/// Reads into a database that still has the backup's identity; the new identity is decided from its content.
+/// Reads the backup into a temporary database. That database has the identity of the node that wrote the backup, because the new identity
+/// is chosen only after the content has been read.
 fn read_parts(layout: &Layout, backup: &mut Backup) -> Result<Received, BackupError> {
     let identity = Identity { node_id: backup.header.node_id, cluster_id: backup.header.cluster_id };
     let file = backup.path.clone();
-    let refused = |error: &dyn std::fmt::Display| BackupError::Damaged {
+    let damaged = |error: &dyn std::fmt::Display| BackupError::Damaged {
         path: file.clone(),
         detail: error.to_string(),
     };
     let Part::Header(header) = backup.part()? else {
-        return Err(refused(&"the snapshot in it has no header"));
+        return Err(damaged(&"the snapshot in it has no header"));
     };
-    let mut writer = Writer::begin(layout, &identity, header).map_err(|status| refused(&status.message()))?;
+    let mut writer = Writer::begin(layout, &identity, header).map_err(|status| damaged(&status.message()))?;
     loop {
         match backup.part()? {
-            Part::Chunk(chunk) => writer.write(&chunk).map_err(|error| refused(&error))?,
-            Part::Trailer(trailer) => return writer.close(&trailer).map_err(|error| refused(&error)),
-            Part::Header(_) => return Err(refused(&"the snapshot in it has two headers")),
+            Part::Chunk(chunk) => writer.write(&chunk).map_err(|error| damaged(&error))?,
+            Part::Trailer(trailer) => return writer.close(&trailer).map_err(|error| damaged(&error)),
+            Part::Header(_) => return Err(damaged(&"the snapshot in it has two headers")),
         }
     }
 }

@@ -6,19 +6,19 @@ use openraft::{Config, SnapshotPolicy};
 
 use crate::error::OpenError;
 
-/// P19: entries kept before a snapshot's position, so that live followers are sent entries and not snapshots.
+/// How many entries the log keeps before the newest snapshot, so that a follower that lags can be sent entries instead of a snapshot.
 pub const KEPT_LOG_ENTRIES: u64 = 200_000;
 
-/// Between two heartbeats of a leader.
+/// The default interval between two heartbeats of a leader.
 pub const HEARTBEAT_MS: u64 = 100;
 
-/// Snapshots taken per kept log's worth of entries: each takes only milliseconds.
+/// How many snapshots are taken per `kept_log_entries` new entries. Each takes only milliseconds.
 const SNAPSHOTS_PER_KEPT_LOG: u64 = 4;
 
-/// A follower further behind is sent a snapshot; only a new or long dead one lags that far.
+/// A follower that lags by more entries is sent a snapshot. Only a new node, or one that was down for long, lags that far.
 const LAG_MAX: u64 = 1_000_000;
 
-/// Purges per kept log's worth of entries.
+/// How often old entries are purged per `kept_log_entries` new entries.
 const PURGES_PER_KEPT_LOG: u64 = 20;
 
 /// Maximum entries per append.
@@ -30,13 +30,13 @@ pub struct RaftTimings {
     pub heartbeat_ms: u64,
     pub election_min_ms: u64,
     pub election_max_ms: u64,
-    /// P19: a follower that is further behind is sent a snapshot.
+    /// How many entries the log keeps before the newest snapshot. A follower that needs older ones is sent a snapshot.
     pub kept_log_entries: u64,
 }
 
 impl Default for RaftTimings {
-    /// For one site: an unresponsive leader is replaced in about two seconds. One whose process has exited is replaced without these
-    /// timeouts, see `failure_detector`.
+    /// Timings for nodes in one data center: an unresponsive leader is replaced in about two seconds. If the leader's process has exited,
+    /// `failure_detector` replaces it without waiting for these timeouts.
     fn default() -> Self {
         Self::with_heartbeat(HEARTBEAT_MS)
     }
@@ -54,7 +54,7 @@ impl RaftTimings {
         }
     }
 
-    /// For overloaded machines and test boxes.
+    /// Timings that tolerate an overloaded test machine.
     #[cfg(test)]
     pub(crate) const fn slow() -> Self {
         Self::with_heartbeat(300)
@@ -75,11 +75,12 @@ impl RaftTimings {
             max_in_snapshot_log_to_keep: self.kept_log_entries,
             purge_batch_size: (self.kept_log_entries / PURGES_PER_KEPT_LOG).max(1),
             api_batch_linger_ms: 0,
-            // A restarted leader takes a new term: its lease tables died with the process (P7).
+            // A restarted leader must win a new term, because its record of the hosts' leases was only in memory (rule P7 in
+            // docs/protocol.md).
             enable_leader_restore: Some(false),
             enable_pre_vote: Some(true),
             allow_log_reversion: Some(false),
-            // At least the lease and one election, as openraft asks.
+            // openraft requires at least its leader lease plus one election timeout.
             quorum_loss_probe_interval: Some(2 * self.election_max_ms),
             ..Config::default()
         };

@@ -1,14 +1,15 @@
-//! Keeps the log within its byte bound (P19); the bound in entries is openraft's own.
+//! Keeps the Raft log within its size limit in bytes. openraft itself limits only the number of entries.
 
 use std::time::Duration;
 
 use crate::client::handle::Raft;
 use crate::log::store::LogStore;
 
-/// A snapshot is milliseconds of work and a purge less; a disk that takes longer gets another try.
+/// How long to wait for a snapshot or a purge. Each normally takes milliseconds. After a timeout, the next append triggers another
+/// attempt.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Runs until the core ends: whenever the log outgrows its limit, takes a snapshot and purges the entries that it covers.
+/// Runs until openraft stops. Whenever the log exceeds its limit, this takes a snapshot and purges the oldest entries.
 pub(crate) async fn run(raft: Raft, log: LogStore) {
     loop {
         let upto = log.wait_until_over_bound().await;

@@ -1,4 +1,5 @@
-//! The one thread that syncs the log. Everything written since the last sync shares the next one.
+//! The thread that syncs the Raft log to disk. All writes since the last sync share the next one (group commit). After each sync, the
+//! thread advances the high-water mark, the separate record of how far the log is durable.
 
 use std::io;
 use std::sync::Arc;
@@ -17,23 +18,23 @@ use crate::log::sync_point;
 use crate::metrics::Counters;
 use crate::types::TypeConfig;
 
-/// Writes waiting for a sync. openraft batches proposals below this; a full queue makes the core wait for
-/// the disk, which is the back-pressure wanted.
+/// Maximum writes that wait for a sync. openraft normally stays below it. A full queue blocks openraft until the disk has caught up,
+/// which is the intended back-pressure.
 const QUEUE_MAX: usize = 16_384;
 
-/// Who waits for a sync.
+/// Whom to notify when a write has been synced.
 pub(crate) enum Waiter {
     /// openraft's callback of an append.
     Append(IOFlushed<TypeConfig>),
-    /// A vote or a truncation, awaited in place.
+    /// A caller that awaits the sync, such as for a vote or a truncation.
     Inline(oneshot::Sender<io::Result<()>>),
-    /// No waiter: the write only has to be in order.
+    /// No notification. The job only updates the high-water mark in the right order.
     Nobody,
 }
 
 /// A write that has reached the database and waits for the next sync.
 pub(crate) struct Job {
-    pub(crate) steps: Vec<MarkUpdate>,
+    pub(crate) mark_updates: Vec<MarkUpdate>,
     pub(crate) waiter: Waiter,
 }
 
@@ -68,9 +69,9 @@ impl GroupCommit {
     }
 
     /// Enqueues a completed write and waits until it is on disk.
-    pub(crate) async fn synced(&self, steps: Vec<MarkUpdate>) -> io::Result<()> {
+    pub(crate) async fn submit_and_wait(&self, mark_updates: Vec<MarkUpdate>) -> io::Result<()> {
         let (done, wait) = oneshot::channel();
-        self.submit(Job { steps, waiter: Waiter::Inline(done) })?;
+        self.submit(Job { mark_updates, waiter: Waiter::Inline(done) })?;
         wait.await.map_err(|_| io::Error::other("the log's sync thread has ended"))?
     }
 }
@@ -117,7 +118,7 @@ impl Worker {
             Counters::add(&self.counters.synced_jobs, batch.len() as u64);
         }
         if self.failed.is_none() {
-            self.mark.advance(batch.iter_mut().flat_map(|job| std::mem::take(&mut job.steps)));
+            self.mark.advance(batch.iter_mut().flat_map(|job| std::mem::take(&mut job.mark_updates)));
         }
         for job in batch.drain(..) {
             let result = match &self.failed {
@@ -126,7 +127,7 @@ impl Worker {
             };
             match job.waiter {
                 Waiter::Append(done) => done.io_completed(result),
-                // The waiter may have been cancelled with its node; the write stands.
+                // The caller may have been cancelled by a shutdown. The write is durable anyway.
                 Waiter::Inline(done) => drop(done.send(result)),
                 Waiter::Nobody => {}
             }

@@ -1,7 +1,8 @@
-//! The high-water mark (P19): the minimum that a restarted node must still have, kept outside the log database.
+//! The high-water mark: a small file outside the log database that records the vote and how far the log has been synced. At startup, a
+//! node compares its log with the mark to detect that it has lost entries that it acknowledged (rule P19 in docs/protocol.md).
 //!
-//! Two slots in one small file are written alternately, in place, so that a write neither changes the file's size nor tears the previous
-//! mark. A background thread writes the mark at most once a second while it changes.
+//! The file has two slots, which are overwritten alternately. So a write never changes the file's size or damages the previous mark.
+//! While the log changes, a background thread writes the mark about once a second.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -19,13 +20,13 @@ use crate::log::sync_point;
 use crate::record::position::{decode, log_id_from_pb, log_id_to_pb, vote_from_pb, vote_to_pb};
 use crate::types::{LogId, Vote};
 
-/// One slot; a page, so that two slots share no sector.
+/// The size of a slot: one page, so that the two slots share no disk sector.
 const SLOT_BYTES: usize = 4096;
 
-/// P19 allows the mark to lag behind what is durable by at most a second.
+/// The pause between two writes. It keeps the mark less than a second behind the synced log.
 const INTERVAL: Duration = Duration::from_millis(900);
 
-/// What is known to be on disk.
+/// The vote, the last entry and the last purged entry that are known to be on disk.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Mark {
     pub(crate) vote: Option<Vote>,
@@ -53,7 +54,7 @@ impl Mark {
     }
 }
 
-/// An update of the mark, in the order in which the log was written.
+/// A change of the mark. Updates must be applied in the order of the corresponding writes to the log.
 #[derive(Debug, Clone)]
 pub(crate) enum MarkUpdate {
     Vote(Vote),
@@ -61,10 +62,11 @@ pub(crate) enum MarkUpdate {
     Purged(LogId),
 }
 
-/// The file and its content. All writes go through the owner's lock.
+/// The open file, and the mark that was last written to it.
 #[derive(Debug)]
 pub(crate) struct MarkFile {
     file: File,
+    /// Counts the writes. The slot with the higher number is the newer one.
     sequence: u64,
     written: Mark,
 }
@@ -73,7 +75,7 @@ impl MarkFile {
     /// Creates the file with an empty mark; the caller syncs the directory.
     ///
     /// # Errors
-    /// When it exists already or the disk refuses.
+    /// When the file already exists or cannot be written.
     pub(crate) fn create(path: &Path) -> io::Result<Self> {
         let file = OpenOptions::new().read(true).write(true).create_new(true).open(path)?;
         file.write_all_at(&[0; 2 * SLOT_BYTES], 0)?;
@@ -102,6 +104,7 @@ impl MarkFile {
     pub(crate) fn write(&mut self, mark: Mark) -> io::Result<()> {
         let sequence = self.sequence + 1;
         let (sealed, _) = codec::seal(sequence, 0, &mark.encode());
+        // A slot holds the sequence number (8 bytes), the length of the checksummed mark (4 bytes), and that mark.
         let mut slot = vec![0_u8; SLOT_BYTES];
         let end = 12 + sealed.len();
         if end > SLOT_BYTES {
@@ -134,12 +137,12 @@ fn read_slot(file: &File, slot: u64) -> Option<(u64, Mark)> {
 #[derive(Debug)]
 struct Shared {
     file: MarkFile,
-    /// What the log has synced since; written to the file within [`INTERVAL`].
+    /// What the log has synced so far. It is written to the file within [`INTERVAL`].
     durable: Mark,
     stopping: bool,
 }
 
-/// The live mark: receives updates from the group-commit thread, is lowered immediately, and is written in the background.
+/// Keeps the mark of a running node. A raised mark is written by the background thread, and a lowered mark is written at once.
 #[derive(Debug, Clone)]
 pub(crate) struct MarkKeeper {
     shared: Arc<(Mutex<Shared>, Condvar)>,
@@ -153,7 +156,7 @@ pub(crate) struct MarkThread {
 }
 
 impl MarkKeeper {
-    /// Takes the file over; `durable` is what the opened log was found to have.
+    /// Starts the background thread. `durable` describes the log as it was found at startup.
     pub(crate) fn start(
         file: MarkFile,
         durable: Mark,
@@ -175,10 +178,10 @@ impl MarkKeeper {
     }
 
     /// Records updates that a completed sync made durable.
-    pub(crate) fn advance(&self, steps: impl IntoIterator<Item = MarkUpdate>) {
+    pub(crate) fn advance(&self, updates: impl IntoIterator<Item = MarkUpdate>) {
         let mut shared = self.lock();
-        for step in steps {
-            match step {
+        for update in updates {
+            match update {
                 MarkUpdate::Vote(vote) => shared.durable.vote = Some(vote),
                 MarkUpdate::Last(last) => shared.durable.last = last,
                 MarkUpdate::Purged(purged) => shared.durable.purged = Some(purged),
@@ -189,7 +192,8 @@ impl MarkKeeper {
         }
     }
 
-    /// Lowers the mark to `last`, synced, before the log after it is truncated (P19).
+    /// Lowers the mark to `last` and syncs it. This must happen before the log is truncated, or a crash would leave the log below its
+    /// mark.
     pub(crate) fn lower(&self, last: Option<LogId>) -> io::Result<()> {
         let mut shared = self.lock();
         shared.durable.last = last;
@@ -197,7 +201,7 @@ impl MarkKeeper {
         shared.file.write(durable)
     }
 
-    /// Writes what is durable now.
+    /// Writes the current mark without waiting for the background thread.
     pub(crate) fn write_now(&self) -> io::Result<()> {
         let mut shared = self.lock();
         if shared.durable == shared.file.written {
@@ -241,7 +245,7 @@ impl Drop for MarkThread {
     }
 }
 
-/// Whether `have` reaches `mark`; ids order by term, then index.
+/// Whether the log position `have` is at or after `mark`. Log ids are ordered by term, then by index.
 pub(crate) fn reaches(have: Option<&LogId>, mark: Option<&LogId>) -> bool {
     have >= mark
 }
@@ -275,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn p19_lowering_is_durable_at_once_and_stopping_writes_the_rest() {
+    fn p19_a_lowered_mark_is_written_at_once_and_a_raised_mark_at_shutdown() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("mark");
         let file = MarkFile::create(&path).unwrap();

@@ -1,4 +1,4 @@
-//! The log and the vote on disk: what a node has promised to the others.
+//! Durable storage for the Raft log and the node's vote.
 
 pub(crate) mod bound;
 pub(crate) mod group_commit;

@@ -1,4 +1,8 @@
-//! The raft log: entries, vote and positions in one RocksDB, one ordered writer, one sync for many (P19).
+//! openraft's log storage, on a RocksDB database that holds the entries and a few single values (cells), such as the vote.
+//!
+//! Writes reach the database in order, and one thread syncs many of them together. Each entry stores the checksum of its predecessor. A
+//! separate file, the high-water mark, records how far the log has been synced, so that a restart detects lost entries (rule P19 in
+//! docs/protocol.md).
 
 use std::fmt::Debug;
 use std::io;
@@ -22,14 +26,15 @@ use crate::metrics::Counters;
 use crate::record::position::{decode, entry_from_pb, entry_to_pb, log_id_to_pb, vote_to_pb};
 use crate::types::{LogEntry, LogId, TypeConfig, Vote};
 
-/// One read for replication stays below tonic's 4 MiB message limit, with room for the envelope.
+/// Maximum bytes that one read for replication returns, so that an append stays a small gRPC message.
 const READ_BYTES_MAX: usize = 2 << 20;
 
-/// P19: limit on the kept log's stored bytes, and how far it is purged when it exceeds that.
+/// The size limit of the log's stored entries.
 const LOG_BYTES_MAX: u64 = 1 << 30;
-const LOG_BYTES_AIM: u64 = LOG_BYTES_MAX / 8 * 7;
+/// A log that exceeds its limit is purged down to this size.
+const LOG_BYTES_AFTER_PURGE: u64 = LOG_BYTES_MAX / 8 * 7;
 
-/// Meta cells: key in the database and place in the envelope. Stored numbers, never reused.
+/// The single values in the `meta` column family. The numbers are stored on disk as keys, so they must never be changed or reused.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Cell {
     Vote = 1,
@@ -43,26 +48,28 @@ impl Cell {
         [self as u8]
     }
 
+    /// Wraps `body` with a checksum and the cell's number, for storing.
     pub(crate) fn seal(self, body: &[u8]) -> Vec<u8> {
         codec::seal(self as u64, 0, body).0
     }
 }
 
-/// The shared store; readers and the writer are clones of one handle.
+/// A handle to the log. The writer and all readers use clones of it.
 #[derive(Clone)]
 pub(crate) struct LogStore {
     inner: Arc<Inner>,
 }
 
-// Fields drop in this order: the queue closes, the sync thread ends, the mark is written a last time.
+// The order of the fields matters on drop: the queue closes, then the sync thread ends, then the mark is written a last time.
 struct Inner {
     commits: GroupCommit,
+    /// The log's positions and newest entries, in memory.
     tail: Mutex<Tail>,
     mark: MarkKeeper,
     fatal: Fatal,
     db: Arc<DB>,
     /// Notified when the log exceeds [`LOG_BYTES_MAX`].
-    wait_until_over_bound: Notify,
+    over_limit: Notify,
     _commit_thread: CommitThread,
     _mark_thread: MarkThread,
     /// Dropped last: tells [`LogStore::closed`] that the database is closed.
@@ -70,7 +77,7 @@ struct Inner {
 }
 
 impl LogStore {
-    /// Starts the writer over an opened database whose content was checked into `tail`.
+    /// Starts the sync thread for an opened database. `tail` is the result of scanning and checking that database.
     pub(crate) fn start(
         db: DB,
         tail: Tail,
@@ -87,7 +94,7 @@ impl LogStore {
             mark,
             fatal,
             db,
-            wait_until_over_bound: Notify::new(),
+            over_limit: Notify::new(),
             _commit_thread: commit_thread,
             _mark_thread: mark_thread,
             closed: watch::Sender::new(()),
@@ -102,19 +109,19 @@ impl LogStore {
     /// Waits until the log has outgrown its limit, and returns the entry up to which it must be purged.
     pub(crate) async fn wait_until_over_bound(&self) -> u64 {
         loop {
-            self.inner.wait_until_over_bound.notified().await;
-            if let Some(upto) = self.tail().excess(LOG_BYTES_AIM) {
+            self.inner.over_limit.notified().await;
+            if let Some(upto) = self.tail().excess(LOG_BYTES_AFTER_PURGE) {
                 return upto;
             }
         }
     }
 
-    /// The channel closes when the database is closed.
+    /// Returns a channel that never gets a value, and closes when the database is closed.
     pub(crate) fn closed(&self) -> watch::Receiver<()> {
         self.inner.closed.subscribe()
     }
 
-    /// Syncs what is written and records it in the mark: the clean stop of P19.
+    /// Syncs all writes and updates the high-water mark, for a clean stop.
     pub(crate) async fn close(&self) -> io::Result<()> {
         {
             let mut batch = WriteBatch::default();
@@ -123,11 +130,11 @@ impl LogStore {
                 self.write("saving the committed position", batch)?;
             }
         }
-        self.inner.commits.synced(Vec::new()).await?;
+        self.inner.commits.submit_and_wait(Vec::new()).await?;
         self.inner.mark.write_now()
     }
 
-    /// Writes a batch without sync; any failure ends the node.
+    /// Writes a batch without syncing it. A failure stops the node; `doing` describes the operation in that error.
     fn write(&self, doing: &str, batch: WriteBatch) -> io::Result<()> {
         sync_point::reached();
         self.inner
@@ -139,7 +146,7 @@ impl LogStore {
         Ok(())
     }
 
-    /// Adds the committed position to what is written next, unless it is stored already.
+    /// Adds the committed position to `batch`, unless it is stored already.
     fn put_committed(&self, tail: &mut Tail, batch: &mut WriteBatch) -> io::Result<()> {
         if let Some(committed) = tail.committed.filter(|_| tail.committed != tail.stored_committed) {
             let body = log_id_to_pb(&committed).encode_to_vec();
@@ -155,9 +162,10 @@ impl LogStore {
         self.write(doing, batch)
     }
 
-    /// Entries of `[start, end)`, which the log is known to contain, from memory or from disk.
+    /// Reads the entries in `[start, end)` from memory or from disk. The log must contain them all. Stops early at `bytes_max`, but
+    /// always returns at least one entry.
     fn read(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<LogEntry>> {
-        // The iterator is a consistent view, made while the tail cannot move.
+        // The iterator reads a consistent view. It is created under the lock, so that no truncation or purge comes in between.
         let iterator = {
             let tail = self.tail();
             if let Some(entries) = tail.cached(start, end, bytes_max) {
@@ -195,7 +203,7 @@ impl LogStore {
     }
 
     /// The part of `[start, end)` that the log contains.
-    fn clip(&self, start: u64, end: u64) -> (u64, u64) {
+    fn clamp_to_stored(&self, start: u64, end: u64) -> (u64, u64) {
         let tail = self.tail();
         let (first, next) = tail.bounds();
         (start.max(first), end.min(next))
@@ -212,9 +220,10 @@ impl LogStore {
         self.tail().committed
     }
 
-    /// At least one entry of `[start, end)`, in order; an error when the log does not have all of them.
+    /// Reads the entries in `[start, end)`, or a non-empty prefix of them if they are large. Fails if the log does not contain the whole
+    /// range.
     pub(crate) fn entries(&self, start: u64, end: u64) -> io::Result<Vec<LogEntry>> {
-        if self.clip(start, end) != (start, end) {
+        if self.clamp_to_stored(start, end) != (start, end) {
             return Err(io::Error::new(
                 io::ErrorKind::NotFound,
                 format!("the log does not have all entries from {start} to {end}"),
@@ -223,7 +232,7 @@ impl LogStore {
         self.read(start, end, READ_BYTES_MAX)
     }
 
-    /// The checksum of a stored entry, which the next one's chain repeats.
+    /// The checksum of a stored entry, which the next appended entry must store.
     fn checksum(&self, index: u64) -> io::Result<u32> {
         let value = self
             .inner
@@ -237,7 +246,7 @@ impl LogStore {
     }
 }
 
-/// Decodes a stored entry after its checksum.
+/// Verifies the checksum of a stored entry, and decodes it.
 pub(crate) fn decode_entry(index: u64, value: &[u8]) -> io::Result<LogEntry> {
     let record = codec::open(index, value).map_err(|error| damaged(index, error))?;
     let entry = entry_from_pb(decode(record.body)?)?;
@@ -254,7 +263,7 @@ fn damaged(index: u64, error: codec::CodecError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("log entry {index}: {error}"))
 }
 
-/// `[start, end)` of any range.
+/// Converts any range to the half-open form `[start, end)`.
 fn bounds<RB: RangeBounds<u64>>(range: &RB) -> (u64, u64) {
     let start = match range.start_bound() {
         Bound::Included(start) => *start,
@@ -275,7 +284,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         range: RB,
     ) -> Result<Vec<LogEntry>, io::Error> {
         let (start, end) = bounds(&range);
-        let (start, end) = self.clip(start, end);
+        let (start, end) = self.clamp_to_stored(start, end);
         if start >= end {
             return Ok(Vec::new());
         }
@@ -283,7 +292,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<LogEntry>, io::Error> {
-        let (start, end) = self.clip(start, end);
+        let (start, end) = self.clamp_to_stored(start, end);
         if start >= end {
             return Ok(Vec::new());
         }
@@ -308,15 +317,16 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        // Through the same write-ahead log and queue as entries, so that their order on disk holds.
+        // The vote goes through the same write-ahead log and sync queue as the entries, so that they reach the disk in order.
         self.put_cell("saving the vote", Cell::Vote, &vote_to_pb(vote).encode_to_vec())?;
-        self.inner.commits.synced(vec![MarkUpdate::Vote(*vote)]).await?;
+        self.inner.commits.submit_and_wait(vec![MarkUpdate::Vote(*vote)]).await?;
         self.tail().vote = Some(*vote);
         Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        // Written with the next append: a restart that finds an older position only applies less before it joins (P20).
+        // This is stored only with the next append. That is safe: with an older position, a restarted node just applies fewer entries
+        // before it opens its port (rule P20).
         self.tail().committed = committed;
         Ok(())
     }
@@ -345,22 +355,22 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                     )));
                 }
                 let body = entry_to_pb(&entry).encode_to_vec();
-                let (value, own) = codec::seal(index, checksum, &body);
+                let (value, entry_checksum) = codec::seal(index, checksum, &body);
                 batch.put_cf(logs, index.to_be_bytes(), &value);
-                (previous, checksum) = (Some(entry.log_id), own);
+                (previous, checksum) = (Some(entry.log_id), entry_checksum);
                 pending.push((entry, value.len()));
             }
             self.put_committed(&mut tail, &mut batch)?;
             self.write("appending to the log", batch)?;
             tail.extend(pending, checksum);
             if tail.bytes() > LOG_BYTES_MAX {
-                self.inner.wait_until_over_bound.notify_one();
+                self.inner.over_limit.notify_one();
             }
             tail.last
         };
         self.inner
             .commits
-            .submit(Job { steps: vec![MarkUpdate::Last(last)], waiter: Waiter::Append(callback) })
+            .submit(Job { mark_updates: vec![MarkUpdate::Last(last)], waiter: Waiter::Append(callback) })
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
@@ -369,8 +379,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if from >= next {
             return Ok(());
         }
-        // Earlier appends must not raise the mark again after it is lowered.
-        self.inner.commits.synced(Vec::new()).await?;
+        // Wait for earlier appends to be synced, so that they do not raise the mark after it is lowered.
+        self.inner.commits.submit_and_wait(Vec::new()).await?;
         let kept = if from > first { last } else { None };
         let purged = self.tail().purged;
         self.inner
@@ -389,7 +399,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             self.write("truncating the log", batch)?;
             tail.truncate(kept, checksum);
         }
-        self.inner.commits.synced(vec![MarkUpdate::Last(kept.or(purged))]).await
+        self.inner.commits.submit_and_wait(vec![MarkUpdate::Last(kept.or(purged))]).await
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
@@ -406,7 +416,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             self.write("purging the log", batch)?;
             tail.purge(upto);
         }
-        self.inner.commits.submit(Job { steps: vec![MarkUpdate::Purged(upto)], waiter: Waiter::Nobody })
+        self.inner
+            .commits
+            .submit(Job { mark_updates: vec![MarkUpdate::Purged(upto)], waiter: Waiter::Nobody })
     }
 }
 

@@ -1,5 +1,5 @@
-//! Test hooks around each sync, rename and write of the storage. They do nothing, except that a test's child process dies at the chosen
-//! one (P19), and that a test can keep one node's log from being synced.
+//! Test hooks around each sync, rename and write of the storage. Outside tests they do nothing. Crash tests use them to abort the process
+//! at a chosen point (rule P19 in docs/protocol.md), and other tests to block the syncs of one node's log.
 
 #[cfg(not(test))]
 #[inline]
@@ -18,18 +18,18 @@ pub(crate) use stuck::{StuckDisk, before_log_sync};
 mod armed {
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    static PASSED: AtomicU64 = AtomicU64::new(0);
-    static FATAL: AtomicU64 = AtomicU64::new(u64::MAX);
+    static POINTS_REACHED: AtomicU64 = AtomicU64::new(0);
+    static ABORT_AT: AtomicU64 = AtomicU64::new(u64::MAX);
 
     /// From now on, the process dies at the `n`th sync point it reaches, counted from 1.
     pub(crate) fn arm(n: u64) {
-        PASSED.store(0, Ordering::SeqCst);
-        FATAL.store(n, Ordering::SeqCst);
+        POINTS_REACHED.store(0, Ordering::SeqCst);
+        ABORT_AT.store(n, Ordering::SeqCst);
     }
 
     pub(crate) fn reached() {
-        if PASSED.fetch_add(1, Ordering::SeqCst) + 1 == FATAL.load(Ordering::SeqCst) {
-            // Like a kill: no destructor, no flush.
+        if POINTS_REACHED.fetch_add(1, Ordering::SeqCst) + 1 == ABORT_AT.load(Ordering::SeqCst) {
+            // Like SIGKILL, this runs no destructors and flushes nothing.
             std::process::abort();
         }
     }

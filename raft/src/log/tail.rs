@@ -1,4 +1,5 @@
-//! The log store's in-memory state: positions, the end of the chain, and the newest entries.
+//! The log store's in-memory state: the log's positions, its size, and a cache of the newest entries. This file also has the scan that
+//! checks the stored log at startup.
 
 use std::collections::VecDeque;
 use std::io;
@@ -15,11 +16,11 @@ use crate::types::{LogEntry, LogId, Vote};
 
 /// Newest entries cached for apply and replication; a follower further behind is served from disk.
 const CACHE_ENTRIES_MAX: usize = 4096;
-/// Counts stored bytes; the leader also keeps its entries decoded, which takes several times as much.
+/// The limit of the cache, counted in stored bytes. The leader also keeps its entries decoded, which takes several times as much memory.
 const CACHE_BYTES_MAX: usize = 2 << 20;
 
-/// Entries counted together for the log's size: purging is no finer than this.
-const SIZE_STEP: u64 = 1024;
+/// The log's size is tracked per group of this many entries. Purging by size removes whole groups.
+const SIZE_GROUP_ENTRIES: u64 = 1024;
 
 #[derive(Debug, Default)]
 pub(crate) struct Tail {
@@ -32,21 +33,22 @@ pub(crate) struct Tail {
     pub(crate) last: Option<LogId>,
     /// Index of the first entry present.
     first: Option<u64>,
-    /// Checksum of the last entry: the next one's chain.
+    /// The checksum of the last entry. The next entry stores it, which links the entries into a chain.
     pub(crate) checksum: u32,
     /// The newest entries, contiguous up to `last`, with their stored size.
     cache: VecDeque<(LogEntry, usize)>,
     cache_bytes: usize,
-    /// Stored bytes of up to [`SIZE_STEP`] entries each, under their first index.
+    /// For each group of up to [`SIZE_GROUP_ENTRIES`] entries: the index of its first entry, and its stored bytes.
     sizes: VecDeque<(u64, u64)>,
+    /// The sum of `sizes`.
     bytes: u64,
 }
 
-/// What the check of a stored log found.
+/// The result of checking a stored log.
 #[derive(Debug)]
 pub(crate) enum Scan {
-    Sound(Tail),
-    /// The first bad entry and why; the tail holds everything before it.
+    Intact(Tail),
+    /// `index` is the first bad entry, and `tail` covers all entries before it.
     Damaged {
         tail: Tail,
         index: u64,
@@ -55,10 +57,11 @@ pub(crate) enum Scan {
 }
 
 impl Tail {
-    /// Reads the whole log once: every checksum, the chain, and that no entry is missing (P19).
+    /// Reads the whole log. Checks every checksum, that each entry stores the checksum of its predecessor, and that no entry is missing
+    /// (rule P19 in docs/protocol.md).
     ///
     /// # Errors
-    /// When a meta cell is damaged or the database cannot be read at all.
+    /// When stored metadata, such as the vote, is damaged, or the database cannot be read at all.
     pub(crate) fn scan(db: &DB) -> io::Result<Scan> {
         let committed = read_cell::<pb::LogId>(db, Cell::Committed)?.map(log_id_from_pb);
         let mut tail = Self {
@@ -76,7 +79,7 @@ impl Tail {
                 Err(error) => return Ok(Scan::Damaged { tail, index: expected, error }),
             }
         }
-        Ok(Scan::Sound(tail))
+        Ok(Scan::Intact(tail))
     }
 
     fn check(&self, expected: u64, key: &[u8], value: &[u8]) -> io::Result<(LogEntry, usize, u32)> {
@@ -96,7 +99,7 @@ impl Tail {
         Ok((decode_entry(found, value)?, value.len(), record.checksum))
     }
 
-    /// `[first, next)` of the entries present.
+    /// The index range `[first, next)` of the stored entries.
     pub(crate) fn bounds(&self) -> (u64, u64) {
         match (self.first, self.last) {
             (Some(first), Some(last)) => (first, last.index() + 1),
@@ -104,12 +107,12 @@ impl Tail {
         }
     }
 
-    /// Takes appended entries over; `checksum` is the last one's.
+    /// Records appended entries, each with its stored size. `checksum` is that of the last one.
     pub(crate) fn extend(&mut self, entries: Vec<(LogEntry, usize)>, checksum: u32) {
         for (entry, bytes) in entries {
             self.first = self.first.or_else(|| Some(entry.log_id.index()));
             self.last = Some(entry.log_id);
-            self.count(entry.log_id.index(), bytes as u64);
+            self.add_size(entry.log_id.index(), bytes as u64);
             self.cache_bytes += bytes;
             self.cache.push_back((entry, bytes));
         }
@@ -117,14 +120,14 @@ impl Tail {
         while self.cache.len() > CACHE_ENTRIES_MAX
             || (self.cache_bytes > CACHE_BYTES_MAX && self.cache.len() > 1)
         {
-            self.forget_oldest();
+            self.evict_oldest();
         }
     }
 
-    fn count(&mut self, index: u64, bytes: u64) {
+    fn add_size(&mut self, index: u64, bytes: u64) {
         self.bytes += bytes;
         match self.sizes.back_mut() {
-            Some((first, size)) if index - *first < SIZE_STEP => *size += bytes,
+            Some((first, size)) if index - *first < SIZE_GROUP_ENTRIES => *size += bytes,
             _ => self.sizes.push_back((index, bytes)),
         }
     }
@@ -134,7 +137,8 @@ impl Tail {
         self.bytes
     }
 
-    /// The entry up to which the log must be purged to hold at most `bytes_max`; none if it already does. The newest step always stays.
+    /// The index up to which the log must be purged to hold at most `bytes_max`, or `None` if it is small enough. The newest group always
+    /// stays.
     pub(crate) fn excess(&self, bytes_max: u64) -> Option<u64> {
         let mut bytes = self.bytes;
         let mut upto = None;
@@ -148,14 +152,14 @@ impl Tail {
         upto
     }
 
-    /// Forgets everything after `kept`, whose checksum is given.
+    /// Forgets all entries after `kept`. `checksum` is the checksum of `kept`.
     pub(crate) fn truncate(&mut self, kept: Option<LogId>, checksum: u32) {
         self.last = kept;
         self.checksum = checksum;
         if kept.is_none() {
             self.first = None;
         }
-        // A partly truncated step keeps its whole size: overcounting is harmless.
+        // A partly truncated group keeps its whole size, since overestimating is harmless.
         let next = kept.next_index();
         while self
             .sizes
@@ -179,9 +183,9 @@ impl Tail {
             self.first = self.first.map(|first| first.max(upto.index() + 1));
         }
         while self.cache.front().is_some_and(|(entry, _)| entry.log_id.index() <= upto.index()) {
-            self.forget_oldest();
+            self.evict_oldest();
         }
-        // A step is dropped when its last entry is gone, that is when the next step begins after the purge point.
+        // A group's size is subtracted only when all of its entries are purged.
         while let Some((_, size)) = self.sizes.front().copied() {
             let end =
                 self.sizes.get(1).map(|(next, _)| *next).or_else(|| self.last.map(|last| last.index() + 1));
@@ -193,13 +197,14 @@ impl Tail {
         }
     }
 
-    fn forget_oldest(&mut self) {
+    fn evict_oldest(&mut self) {
         if let Some((_, bytes)) = self.cache.pop_front() {
             self.cache_bytes -= bytes;
         }
     }
 
-    /// Entries of `[start, end)` if memory holds their start; fewer when they exceed `bytes_max`.
+    /// Returns the entries in `[start, end)` if the cache holds the first of them. Stops early at `bytes_max`, but always returns at
+    /// least one.
     pub(crate) fn cached(&self, start: u64, end: u64, bytes_max: usize) -> Option<Vec<LogEntry>> {
         let oldest = self.cache.front()?.0.log_id.index();
         let skip = usize::try_from(start.checked_sub(oldest)?).ok()?;
@@ -237,23 +242,23 @@ mod tests {
     }
 
     #[test]
-    fn the_excess_is_what_must_go_in_whole_steps() {
+    fn purging_by_size_removes_whole_groups_but_never_the_newest() {
         let mut tail = tail();
         assert_eq!(tail.excess(50_000), None);
         assert_eq!(tail.excess(49_999), Some(1023));
         assert_eq!(tail.excess(30_000), Some(2047));
-        assert_eq!(tail.excess(0), Some(4095), "the newest step stays");
+        assert_eq!(tail.excess(0), Some(4095), "the newest group stays");
         tail.purge(log_id(1, 2047));
         assert_eq!(tail.excess(29_600), None);
         tail.purge(log_id(1, 2100));
         tail.truncate(Some(log_id(1, 3000)), 0);
-        assert_eq!(tail.excess(10_240), None, "one step is left");
+        assert_eq!(tail.excess(10_240), None, "one group is left");
         tail.purge(log_id(1, 9000));
         assert_eq!((tail.bytes, tail.sizes.len()), (0, 0));
     }
 
     #[test]
-    fn the_cache_holds_the_newest_and_says_when_it_does_not() {
+    fn the_cache_returns_only_recent_entries_within_the_byte_limit() {
         let tail = tail();
         assert!(tail.cached(0, 10, usize::MAX).is_none());
         let entries = tail.cached(4990, 5000, usize::MAX).unwrap();

@@ -1,4 +1,5 @@
-//! Calls to one peer: one long-lived channel for votes and appends, one for snapshots.
+//! The client side of the raft port, which implements openraft's network traits. Each peer gets one long-lived connection for votes and
+//! appends, and another for snapshots.
 
 use std::future::Future;
 use std::io;
@@ -24,7 +25,7 @@ use tonic::service::Interceptor;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Code, Request, Status};
 
-use super::exchange::{Exchange, Open};
+use super::exchange::{AppendStream, Exchange};
 use super::{CLUSTER_KEY, Connector, MESSAGE_BYTES_MAX, Peer, TARGET_KEY, wire};
 use crate::record::RecordError;
 use crate::record::position::required_vote;
@@ -32,11 +33,11 @@ use crate::state::machine::SnapshotData;
 use crate::state::snapshot_stream;
 use crate::types::{Member, TypeConfig, Vote};
 
-/// How long a connection may be idle before it is probed, and the probe unanswered before the connection is dropped.
+/// An idle connection is probed after `KEEPALIVE`, and dropped if the probe is not answered within `KEEPALIVE_TIMEOUT`.
 const KEEPALIVE: Duration = Duration::from_secs(1);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Timeout for a whole snapshot; matches `install_snapshot_timeout`.
+/// The timeout for sending a whole snapshot. It is also openraft's `install_snapshot_timeout`.
 pub(crate) const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub(crate) type Client = RaftServiceClient<InterceptedService<Channel, Headers>>;
@@ -56,7 +57,7 @@ impl Network {
     /// Connects to a peer's raft port and closes that connection again.
     ///
     /// # Errors
-    /// As the connector's.
+    /// The connector's error, or an error if this node has no connector.
     pub(crate) async fn dial(&self, node: NodeId, address: &str) -> io::Result<()> {
         let connector = self.connector.as_ref().ok_or_else(no_peers)?;
         connector(Peer { node, address: address.to_string() }).await.map(drop)
@@ -90,7 +91,7 @@ fn no_peers() -> io::Error {
     io::Error::other("this node was opened without peers")
 }
 
-/// Ids are digits and lowercase letters, so this never falls back.
+/// Converts an id to a header value. Ids have only digits and lowercase letters, so the fallback is never used.
 fn ascii(text: &impl ToString) -> MetadataValue<Ascii> {
     MetadataValue::try_from(text.to_string()).unwrap_or_else(|_| MetadataValue::from_static("-"))
 }
@@ -117,18 +118,18 @@ impl RaftNetworkFactory<TypeConfig> for Network {
         PeerClient {
             calls: self.client(target, &node.raft_address),
             snapshots: self.client(target, &node.raft_address),
-            open: None,
+            idle_stream: None,
         }
     }
 }
 
-/// One peer.
+/// openraft's client for one peer.
 pub(crate) struct PeerClient {
     calls: Client,
-    /// Its own connection: a snapshot must not hold up heartbeats.
+    /// Snapshots have their own connection, so that they do not delay heartbeats.
     snapshots: Client,
-    /// The append stream of the last exchange.
-    open: Option<Open>,
+    /// The stream that the previous call of `stream_append` left open for reuse.
+    idle_stream: Option<AppendStream>,
 }
 
 pub(super) type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
@@ -137,9 +138,9 @@ pub(super) fn unreachable_peer(error: impl ToString) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::from_string(error.to_string()))
 }
 
-pub(super) fn from_status(status: Status) -> RPCError<TypeConfig> {
+pub(super) fn status_to_rpc_error(status: Status) -> RPCError<TypeConfig> {
     match status.code() {
-        // Unreachable, or not the intended node: wait before the next try.
+        // The peer is unreachable or is not the intended node. This kind of error makes openraft wait before it retries.
         Code::Unavailable | Code::FailedPrecondition | Code::Unimplemented => {
             unreachable_peer(status.message())
         }
@@ -147,17 +148,17 @@ pub(super) fn from_status(status: Status) -> RPCError<TypeConfig> {
     }
 }
 
-pub(super) fn from_record(error: RecordError) -> RPCError<TypeConfig> {
+pub(super) fn record_to_rpc_error(error: RecordError) -> RPCError<TypeConfig> {
     RPCError::Network(NetworkError::from_string(error))
 }
 
-pub(super) async fn within<T>(
+pub(super) async fn with_timeout<T>(
     limit: Duration,
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> RpcResult<T> {
     match tokio::time::timeout(limit, call).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
-        Ok(Err(status)) => Err(from_status(status)),
+        Ok(Err(status)) => Err(status_to_rpc_error(status)),
         Err(_) => Err(unreachable_peer("no answer in time")),
     }
 }
@@ -171,13 +172,13 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
         let requests = futures::stream::iter([wire::append_to_pb(&rpc)]);
-        let mut responses = within(option.soft_ttl(), self.calls.append(requests)).await?;
+        let mut responses = with_timeout(option.soft_ttl(), self.calls.append(requests)).await?;
         let response = tokio::time::timeout(option.soft_ttl(), responses.message())
             .await
             .map_err(|_| unreachable_peer("no answer in time"))?
-            .map_err(from_status)?
+            .map_err(status_to_rpc_error)?
             .ok_or_else(|| unreachable_peer("the append was not answered"))?;
-        Ok(match wire::append_result_from_pb(response).map_err(from_record)? {
+        Ok(match wire::append_result_from_pb(response).map_err(record_to_rpc_error)? {
             Ok(matched) => AppendEntriesResponse::PartialSuccess(matched),
             Err(StreamAppendError::Conflict(_)) => AppendEntriesResponse::Conflict,
             Err(StreamAppendError::HigherVote(vote)) => AppendEntriesResponse::HigherVote(vote),
@@ -190,7 +191,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
         let call = self.calls.vote(wire::vote_request_to_pb(&rpc));
-        wire::vote_response_from_pb(within(option.soft_ttl(), call).await?).map_err(from_record)
+        wire::vote_response_from_pb(with_timeout(option.soft_ttl(), call).await?).map_err(record_to_rpc_error)
     }
 
     async fn pre_vote(
@@ -199,9 +200,10 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
         let request = pb::PreVoteRequest { request: Some(wire::vote_request_to_pb(&rpc)) };
-        let response = within(option.soft_ttl(), self.calls.pre_vote(request)).await?;
-        let response = response.response.ok_or(RecordError::Missing("pre-vote")).map_err(from_record)?;
-        wire::vote_response_from_pb(response).map_err(from_record)
+        let response = with_timeout(option.soft_ttl(), self.calls.pre_vote(request)).await?;
+        let response =
+            response.response.ok_or(RecordError::Missing("pre-vote")).map_err(record_to_rpc_error)?;
+        wire::vote_response_from_pb(response).map_err(record_to_rpc_error)
     }
 
     async fn full_snapshot(
@@ -211,14 +213,14 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let gone = |error: String| StreamingError::Unreachable(Unreachable::from_string(error));
+        let unreachable_error = |error: String| StreamingError::Unreachable(Unreachable::from_string(error));
         let parts = snapshot_stream::send(vote, snapshot.meta, snapshot.snapshot);
-        let call = within(SNAPSHOT_TIMEOUT, self.snapshots.snapshot(parts));
+        let call = with_timeout(SNAPSHOT_TIMEOUT, self.snapshots.snapshot(parts));
         let response = tokio::select! {
             closed = cancel => return Err(StreamingError::Closed(closed)),
-            response = call => response.map_err(|error| gone(error.to_string()))?,
+            response = call => response.map_err(|error| unreachable_error(error.to_string()))?,
         };
-        let vote = required_vote(response.vote).map_err(|error| gone(error.to_string()))?;
+        let vote = required_vote(response.vote).map_err(|error| unreachable_error(error.to_string()))?;
         Ok(SnapshotResponse::new(vote))
     }
 
@@ -228,7 +230,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> RpcResult<TransferLeaderResponse<TypeConfig>> {
         let call = self.calls.transfer_leader(wire::transfer_to_pb(&request));
-        wire::transfer_result_from_pb(within(option.soft_ttl(), call).await?).map_err(from_record)
+        wire::transfer_result_from_pb(with_timeout(option.soft_ttl(), call).await?)
+            .map_err(record_to_rpc_error)
     }
 
     fn stream_append<'s, S>(
@@ -243,7 +246,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             let Some(first) = input.next().await else {
                 return Ok(Box::pin(futures::stream::empty()) as BoxStream<'s, _>);
             };
-            let exchange = Exchange::begin(&mut self.calls, &mut self.open, &first, input).await?;
+            let exchange = Exchange::begin(&mut self.calls, &mut self.idle_stream, &first, input).await?;
             Ok(Box::pin(exchange.answers()) as BoxStream<'s, _>)
         })
     }

@@ -1,9 +1,9 @@
-//! Runs one peer's append exchanges over one open stream. openraft starts an exchange for every heartbeat, and opening a stream costs
-//! more than a heartbeat, so a successful exchange leaves its stream to the next one.
+//! Sends append requests to one peer over a reused gRPC stream. An *exchange* is one call of openraft's `stream_append`: a series of
+//! requests and their answers. openraft starts an exchange for every heartbeat, and opening a stream costs more than a heartbeat. So a
+//! successful exchange leaves its stream open for the next one.
 //!
-//! Two rules of openraft's replication are kept: the first request is taken before the network is touched (else an
-//! unreachable peer is retried in a hot loop), and an exchange that answered everything ends without error (else a healthy
-//! peer is put on back-off).
+//! openraft needs two things from an exchange. It must wait for the first request before it uses the network, or an unreachable peer is
+//! retried in a busy loop. And it must end without an error once every request is answered, or openraft backs off from a healthy peer.
 
 use std::time::Duration;
 
@@ -15,49 +15,52 @@ use tokio::time::{Instant, sleep_until};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use super::client::{Client, RpcResult, from_record, from_status, unreachable_peer, within};
+use super::client::{
+    Client, RpcResult, record_to_rpc_error, status_to_rpc_error, unreachable_peer, with_timeout,
+};
 use super::wire;
 use crate::types::TypeConfig;
 
-/// An append unanswered for twice this long is abandoned. Above a slow disk's worst sync, so that a stalled follower is not put on
-/// back-off for being slow.
+/// The interval of the checks for unanswered appends, so an append fails after one to two intervals. It is longer than the worst sync of
+/// a slow disk, so that openraft does not back off from a follower that is merely slow.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Requests buffered for the network; as many as openraft keeps in flight on the other side.
-const REQUESTS_AHEAD: usize = 64;
+/// Requests buffered for the network. The receiving openraft keeps the same number in flight.
+const REQUESTS_BUFFERED: usize = 64;
 
-/// A stream with no unanswered requests.
-pub(super) struct Open {
+/// An open gRPC stream for appends.
+pub(super) struct AppendStream {
     requests: mpsc::Sender<pb::AppendRequest>,
     responses: Streaming<pb::AppendResponse>,
 }
 
-impl Open {
+impl AppendStream {
     async fn new(client: &mut Client) -> RpcResult<Self> {
-        let (requests, receiver) = mpsc::channel(REQUESTS_AHEAD);
-        let responses = within(ANSWER_TIMEOUT, client.append(ReceiverStream::new(receiver))).await?;
+        let (requests, receiver) = mpsc::channel(REQUESTS_BUFFERED);
+        let responses = with_timeout(ANSWER_TIMEOUT, client.append(ReceiverStream::new(receiver))).await?;
         Ok(Self { requests, responses })
     }
 
-    /// None if the peer has closed the stream meanwhile: no answer is due, so anything readable means that it has ended.
-    fn alive(mut self) -> Option<Self> {
+    /// Returns `None` if the peer has closed this idle stream. No answer is outstanding, so anything readable means that the stream has
+    /// ended.
+    fn if_still_open(mut self) -> Option<Self> {
         self.responses.message().now_or_never().is_none().then_some(self)
     }
 }
 
-/// One exchange.
+/// The state of one exchange.
 pub(super) struct Exchange<'s, S> {
     /// Where the stream is left for the next exchange.
-    kept: &'s mut Option<Open>,
-    open: Open,
+    idle_stream: &'s mut Option<AppendStream>,
+    open: AppendStream,
     input: S,
-    exhausted: bool,
+    input_ended: bool,
     /// Taken from `input`, not sent yet.
-    ready: Option<pb::AppendRequest>,
+    unsent: Option<pb::AppendRequest>,
     sent: u64,
     answered: u64,
-    /// Requests sent before `check_at - ANSWER_TIMEOUT` must be answered by then.
-    due: u64,
+    /// The value of `sent` at the previous check. That many requests must be answered by the next check, at `check_at`.
+    sent_at_last_check: u64,
     check_at: Instant,
 }
 
@@ -65,21 +68,31 @@ impl<'s, S> Exchange<'s, S>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
 {
-    /// Begins with `first`, which was taken from `input`.
+    /// Starts an exchange on the idle stream, or on a new one. `first` is the request that the caller has already taken from `input`.
     pub(super) async fn begin(
         client: &mut Client,
-        kept: &'s mut Option<Open>,
+        idle_stream: &'s mut Option<AppendStream>,
         first: &AppendEntriesRequest<TypeConfig>,
         input: S,
     ) -> RpcResult<Self> {
-        let alive = kept.take().and_then(Open::alive);
-        let open = match alive {
+        let reusable = idle_stream.take().and_then(AppendStream::if_still_open);
+        let open = match reusable {
             Some(open) => open,
-            None => Open::new(client).await?,
+            None => AppendStream::new(client).await?,
         };
-        let ready = Some(wire::append_to_pb(first));
+        let unsent = Some(wire::append_to_pb(first));
         let check_at = Instant::now() + ANSWER_TIMEOUT;
-        Ok(Self { kept, open, input, exhausted: false, ready, sent: 0, answered: 0, due: 0, check_at })
+        Ok(Self {
+            idle_stream,
+            open,
+            input,
+            input_ended: false,
+            unsent,
+            sent: 0,
+            answered: 0,
+            sent_at_last_check: 0,
+            check_at,
+        })
     }
 
     /// The answers in order. Ends after a refusal, after an error, and when everything is answered.
@@ -97,10 +110,10 @@ where
                 }
                 // A conflict or a higher vote ends the exchange, on the other side as well.
                 Ok(Err(refused)) => Some((Ok(Err(refused)), None)),
-                Err(error) => Some((Err(from_record(error)), None)),
+                Err(error) => Some((Err(record_to_rpc_error(error)), None)),
             },
             Ok(None) => {
-                *exchange.kept = Some(exchange.open);
+                *exchange.idle_stream = Some(exchange.open);
                 None
             }
             Err(error) => Some((Err(error), None)),
@@ -108,11 +121,11 @@ where
     }
 
     fn is_complete(&self) -> bool {
-        self.exhausted && self.ready.is_none() && self.sent == self.answered
+        self.input_ended && self.unsent.is_none() && self.sent == self.answered
     }
 
-    /// Sends pending requests until an answer arrives; none when all are answered. Gives up when a request sent a whole period ago is
-    /// still unanswered.
+    /// Sends requests until an answer arrives, and returns it. Returns `None` when all requests are answered. Fails if a request from
+    /// before the previous check is still unanswered.
     async fn answer(&mut self) -> RpcResult<Option<pb::AppendResponse>> {
         loop {
             if self.is_complete() {
@@ -121,27 +134,27 @@ where
             tokio::select! {
                 biased;
                 message = self.open.responses.message(), if self.sent > self.answered => {
-                    return match message.map_err(from_status)? {
+                    return match message.map_err(status_to_rpc_error)? {
                         Some(response) => Ok(Some(response)),
                         None => Err(unreachable_peer("the peer ended the stream early")),
                     };
                 }
-                permit = self.open.requests.reserve(), if self.ready.is_some() => {
+                permit = self.open.requests.reserve(), if self.unsent.is_some() => {
                     let permit = permit.map_err(|_| unreachable_peer("the peer ended the stream early"))?;
-                    if let Some(request) = self.ready.take() {
+                    if let Some(request) = self.unsent.take() {
                         permit.send(request);
                         self.sent += 1;
                     }
                 }
-                request = self.input.next(), if self.ready.is_none() && !self.exhausted => match request {
-                    Some(request) => self.ready = Some(wire::append_to_pb(&request)),
-                    None => self.exhausted = true,
+                request = self.input.next(), if self.unsent.is_none() && !self.input_ended => match request {
+                    Some(request) => self.unsent = Some(wire::append_to_pb(&request)),
+                    None => self.input_ended = true,
                 },
                 () = sleep_until(self.check_at) => {
-                    if self.due > self.answered {
+                    if self.sent_at_last_check > self.answered {
                         return Err(unreachable_peer("an append was not answered in time"));
                     }
-                    self.due = self.sent;
+                    self.sent_at_last_check = self.sent;
                     self.check_at = Instant::now() + ANSWER_TIMEOUT;
                 }
             }
@@ -159,22 +172,23 @@ mod tests {
     use crate::tests::three_nodes::{Node, TIMEOUT};
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_stream_that_the_peer_has_ended_since_is_opened_again() {
+    async fn a_stream_that_the_peer_closed_is_reopened() {
         let node = Node::start(2).await;
         let mut client = client_of(&node);
-        let mut open = Open::new(&mut client).await.unwrap();
+        let mut open = AppendStream::new(&mut client).await.unwrap();
         node.cut_connections();
         let end = timeout(TIMEOUT, open.responses.message()).await.expect("the end is noticed");
         assert!(!matches!(end, Ok(Some(_))), "{end:?}");
         // The client sees the stream's end a moment before it drops the connection; requests in between are cancelled, and openraft
         // retries.
-        let again = async { while Open::new(&mut client).await.is_err() {} };
+        let again = async { while AppendStream::new(&mut client).await.is_err() {} };
         timeout(TIMEOUT, again).await.expect("the peer is reached again");
 
-        let mut kept = Some(open);
-        let exchange = Exchange::begin(&mut client, &mut kept, &heartbeat(), stream::empty()).await.unwrap();
+        let mut idle_stream = Some(open);
+        let exchange =
+            Exchange::begin(&mut client, &mut idle_stream, &heartbeat(), stream::empty()).await.unwrap();
         let answers: Vec<_> = exchange.answers().collect().await;
         assert!(matches!(answers[..], [Ok(Ok(_))]), "{answers:?}");
-        assert!(kept.is_some(), "the next exchange has it");
+        assert!(idle_stream.is_some(), "the next exchange has it");
     }
 }

@@ -1,5 +1,5 @@
-//! Raft traffic over tonic. An injected connector opens the connections, so this crate knows no certificates; it checks that both ends
-//! agree on the cluster and node.
+//! Raft traffic between nodes, over gRPC. The caller supplies a connector that opens the TLS connections, so this crate knows nothing
+//! about certificates. Each call names the cluster and the node that it is meant for, and the receiver checks both.
 
 pub(crate) mod client;
 mod exchange;
@@ -18,10 +18,10 @@ const CLUSTER_KEY: &str = "stratavore-cluster";
 /// Metadata key with the id of the intended node.
 const TARGET_KEY: &str = "stratavore-target";
 
-/// Largest message on the raft port: a full append (64 entries of 1 MiB cannot be more) stays below.
+/// The size limit of a message on the raft port. Appends and snapshot chunks have only a few MiB.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
-/// Whom to connect to.
+/// The node that a [`Connector`] is asked to connect to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
     /// The peer's certificate must name this node.

@@ -1,4 +1,5 @@
-//! The raft port: checks that each call is for this cluster and node, then hands it to the core.
+//! The gRPC server of the raft port. It checks that each call is meant for this cluster and node, and then passes it to openraft or
+//! answers it from the state.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -36,9 +37,9 @@ pub struct RaftServer {
     raft: Raft,
     core: Core,
     identity: Identity,
-    /// Weak: a peer's open connection must not keep the databases open.
+    /// A weak reference, so that a peer's open connection does not keep the databases open.
     store: WeakStateStore,
-    /// Set from the offer of a snapshot until the switch to it: no append is accepted meanwhile (P20).
+    /// True while a snapshot is being received or installed. Appends are refused during that time (rule P20 in docs/protocol.md).
     installing: Arc<AtomicBool>,
 }
 
@@ -48,10 +49,10 @@ impl std::fmt::Debug for RaftServer {
     }
 }
 
-/// Guard that accepts appends again, however the snapshot call ends.
-struct Installing(Arc<AtomicBool>);
+/// Clears the `installing` flag on drop, however the snapshot call ends.
+struct InstallingGuard(Arc<AtomicBool>);
 
-impl Drop for Installing {
+impl Drop for InstallingGuard {
     fn drop(&mut self) {
         self.0.store(false, Ordering::SeqCst);
     }
@@ -68,7 +69,8 @@ impl RaftServer {
         }
     }
 
-    /// The routes to add to a tonic server, behind a layer that records in [`crate::Caller`] whose certificate was presented.
+    /// The routes to add to a tonic server. The server must put a [`crate::Caller`] into each request, naming the node whose certificate
+    /// was presented.
     #[must_use]
     pub fn into_routes(self) -> Routes {
         let service = RaftServiceServer::new(self)
@@ -77,26 +79,27 @@ impl RaftServer {
         Routes::new(service)
     }
 
-    /// A reused address must never join two clusters or pass for another node.
-    fn check<T>(&self, request: &Request<T>) -> Result<(), Status> {
+    /// Refuses a call that is meant for another cluster or node. That happens when an address is reused.
+    fn check_target<T>(&self, request: &Request<T>) -> Result<(), Status> {
         let identity = &self.identity;
         for (key, own) in
             [(CLUSTER_KEY, identity.cluster_id.to_string()), (TARGET_KEY, identity.node_id.to_string())]
         {
-            let meant = request.metadata().get(key).and_then(|value| value.to_str().ok()).unwrap_or_default();
-            if meant != own {
+            let intended =
+                request.metadata().get(key).and_then(|value| value.to_str().ok()).unwrap_or_default();
+            if intended != own {
                 return Err(Status::failed_precondition(format!(
-                    "{key} is {meant:?}, this node's is {own:?}"
+                    "{key} is {intended:?}, this node's is {own:?}"
                 )));
             }
         }
         Ok(())
     }
 
-    /// P20: busy while committed entries wait to be applied; installing while applying triggers an unfixed upstream panic. Called once
-    /// appends are being refused, so that the answer stays true.
+    /// Refuses a snapshot while committed entries wait to be applied, because openraft can panic if it installs one then. Call this after
+    /// `installing` is set, so that no new entries arrive afterwards.
     async fn check_idle(&self) -> Result<(), Status> {
-        // The core answers in order: its answer includes every append accepted before.
+        // openraft handles messages in order, so this result reflects every append that it accepted earlier.
         let committed =
             self.raft.with_raft_state(|state| state.local_committed().copied()).await.map_err(stopped)?;
         let applied = self.raft.metrics().borrow_watched().last_applied;
@@ -115,8 +118,8 @@ fn malformed(error: RecordError) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-/// One request of an append stream; `None` ends the stream.
-fn take(
+/// Decodes one request of an append stream. Returns `None`, which ends the stream, on an error or while a snapshot is being installed.
+fn decode_append(
     request: Result<pb::AppendRequest, Status>,
     installing: &AtomicBool,
 ) -> Option<AppendEntriesRequest<TypeConfig>> {
@@ -142,11 +145,11 @@ impl RaftService for RaftServer {
         &self,
         request: Request<Streaming<pb::ForwardRequest>>,
     ) -> Result<Response<ForwardStream>, Status> {
-        self.check(&request)?;
+        self.check_target(&request)?;
         let caller = request.extensions().get::<serve::Caller>().copied();
-        let (answers, receiver) = mpsc::channel(serve::ANSWERS_AHEAD);
+        let (answers, receiver) = mpsc::channel(serve::ANSWERS_BUFFERED);
         tokio::spawn(serve::run(self.core.clone(), caller, request.into_inner(), answers));
-        // Answered before anything is read: the peer sends nothing into a stream that may not open.
+        // Respond before reading any request, because the peer waits for the stream to open before it sends one.
         Ok(Response::new(ReceiverStream::new(receiver)))
     }
 
@@ -154,7 +157,7 @@ impl RaftService for RaftServer {
         &self,
         request: Request<pb::StandingRequest>,
     ) -> Result<Response<pb::StandingResponse>, Status> {
-        self.check(&request)?;
+        self.check_target(&request)?;
         let applied = self.store.upgrade().map_or(0, |store| *store.applied().borrow());
         let (may_lead, leaving) = (self.core.may_lead(), self.core.is_leaving());
         Ok(Response::new(pb::StandingResponse { may_lead, applied, leaving }))
@@ -164,16 +167,16 @@ impl RaftService for RaftServer {
         &self,
         request: Request<pb::DigestRequest>,
     ) -> Result<Response<pb::DigestResponse>, Status> {
-        self.check(&request)?;
+        self.check_target(&request)?;
         let store = self.store.upgrade().ok_or_else(|| stopped("it is closing"))?;
-        Ok(Response::new(digests::look(&store, request.get_ref().index).to_pb()))
+        Ok(Response::new(digests::probe(&store, request.get_ref().index).to_pb()))
     }
 
     async fn pull_snapshot(
         &self,
         request: Request<pb::PullSnapshotRequest>,
     ) -> Result<Response<PullStream>, Status> {
-        self.check(&request)?;
+        self.check_target(&request)?;
         let store = self.store.upgrade().ok_or_else(|| stopped("it is closing"))?;
         let vote = self.raft.metrics().borrow_watched().vote;
         let (meta, exported) = tokio::task::spawn_blocking(move || snapshot::export(&store))
@@ -187,13 +190,13 @@ impl RaftService for RaftServer {
         &self,
         request: Request<Streaming<pb::AppendRequest>>,
     ) -> Result<Response<AppendStream>, Status> {
-        self.check(&request)?;
+        self.check_target(&request)?;
         let installing = self.installing.clone();
         if installing.load(Ordering::SeqCst) {
             return Err(Status::unavailable("busy: a snapshot is being installed"));
         }
         // If the stream ends early, the leader sees unanswered requests and retries.
-        let requests = request.into_inner().map(move |request| take(request, &installing));
+        let requests = request.into_inner().map(move |request| decode_append(request, &installing));
         let requests = requests
             .take_while(|request| std::future::ready(request.is_some()))
             .filter_map(std::future::ready);
@@ -205,7 +208,7 @@ impl RaftService for RaftServer {
     }
 
     async fn vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
-        self.check(&request)?;
+        self.check_target(&request)?;
         let vote = wire::vote_request_from_pb(request.into_inner()).map_err(malformed)?;
         let response = self.raft.vote(vote).await.map_err(stopped)?;
         Ok(Response::new(wire::vote_response_to_pb(&response)))
@@ -215,7 +218,7 @@ impl RaftService for RaftServer {
         &self,
         request: Request<pb::PreVoteRequest>,
     ) -> Result<Response<pb::PreVoteResponse>, Status> {
-        self.check(&request)?;
+        self.check_target(&request)?;
         let request =
             request.into_inner().request.ok_or(RecordError::Missing("request")).map_err(malformed)?;
         let vote = wire::vote_request_from_pb(request).map_err(malformed)?;
@@ -227,11 +230,11 @@ impl RaftService for RaftServer {
         &self,
         request: Request<Streaming<pb::SnapshotRequest>>,
     ) -> Result<Response<pb::SnapshotResponse>, Status> {
-        self.check(&request)?;
+        self.check_target(&request)?;
         if self.installing.swap(true, Ordering::SeqCst) {
             return Err(Status::unavailable("busy: another snapshot is being installed"));
         }
-        let _installing = Installing(self.installing.clone());
+        let _installing = InstallingGuard(self.installing.clone());
         self.check_idle().await?;
         let store = self.store.upgrade().ok_or_else(|| stopped("it is closing"))?;
         let received = snapshot_stream::receive(&store, request.into_inner()).await?;
@@ -245,7 +248,7 @@ impl RaftService for RaftServer {
         &self,
         request: Request<pb::TransferLeaderRequest>,
     ) -> Result<Response<pb::TransferLeaderResponse>, Status> {
-        self.check(&request)?;
+        self.check_target(&request)?;
         let transfer = wire::transfer_from_pb(request.into_inner()).map_err(malformed)?;
         if *transfer.to_node_id() == *self.raft.node_id() && !self.core.may_lead() {
             return Err(Status::failed_precondition("this node may not lead"));

@@ -1,4 +1,4 @@
-//! Raft messages <-> protobuf.
+//! Converts openraft's requests and responses to and from protobuf.
 
 use openraft::raft::{
     AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError, TransferLeaderRequest,
@@ -135,19 +135,19 @@ pub(super) fn transfer_result_from_pb(
     })
 }
 
-/// Decodes `bytes` as each message of the raft port and re-encodes it, or returns what is wrong with it.
+/// For fuzzing: tries to decode `bytes` as each of six messages of the raft port. Returns, for each, the re-encoded message or the error.
 pub fn peer_messages(bytes: &[u8]) -> [Result<Vec<u8>, String>; 6] {
     [
-        again(bytes, append_from_pb, |request| append_to_pb(&request)),
-        again(bytes, append_result_from_pb, append_result_to_pb),
-        again(bytes, vote_request_from_pb, |request| vote_request_to_pb(&request)),
-        again(bytes, vote_response_from_pb, |response| vote_response_to_pb(&response)),
-        again(bytes, transfer_from_pb, |request| transfer_to_pb(&request)),
-        again(bytes, transfer_result_from_pb, transfer_result_to_pb),
+        reencode(bytes, append_from_pb, |request| append_to_pb(&request)),
+        reencode(bytes, append_result_from_pb, append_result_to_pb),
+        reencode(bytes, vote_request_from_pb, |request| vote_request_to_pb(&request)),
+        reencode(bytes, vote_response_from_pb, |response| vote_response_to_pb(&response)),
+        reencode(bytes, transfer_from_pb, |request| transfer_to_pb(&request)),
+        reencode(bytes, transfer_result_from_pb, transfer_result_to_pb),
     ]
 }
 
-fn again<M: Message + Default, T>(
+fn reencode<M: Message + Default, T>(
     bytes: &[u8],
     from_pb: impl Fn(M) -> Result<T, RecordError>,
     to_pb: impl Fn(T) -> M,

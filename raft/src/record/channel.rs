@@ -1,4 +1,5 @@
-//! Notification channels.
+//! Maps notification channels (a person's settings for getting messages by mail or chat) to and from protobuf. `fields.rs` explains the
+//! macros.
 
 use model::channel::{
     ChannelRecord, Cursor, Destination, Disclosure, Failure, Preferences, Priority, Progress, QuietHours,
@@ -10,7 +11,8 @@ use stratavore_proto::raft as pb;
 use super::RecordError;
 use super::fields::{Field, Stored, message, scalar};
 
-macro_rules! worded {
+/// Implements the conversions for enums that are stored as their name. The literal names the type in the error for an unknown value.
+macro_rules! stored_by_name {
     ($($type:ident $what:literal),*) => {
         $(scalar!($type as String: |value: &Self| value.as_str().to_owned(), |word: String| {
             Self::from_word(&word).ok_or(RecordError::Unknown($what))
@@ -18,7 +20,7 @@ macro_rules! worded {
     };
 }
 
-worded!(Service "message service", Priority "priority", Disclosure "amount of text");
+stored_by_name!(Service "message service", Priority "priority", Disclosure "amount of text");
 
 message!(ChannelRecord as ChannelRow {
     id, owner, name, destination, preferences, secret_key, set_at: set_at_ms, progress

@@ -1,4 +1,7 @@
-//! Maps every command to its message in `record.proto`, its form in the log. A new command takes one line.
+//! Maps every replicated command to its message in `record.proto`, which is its form in the Raft log. A new command needs one line here.
+//!
+//! A field `a` has the same name in the Rust struct and in the message, and `a: b` is called `b` in the message. The commands and their
+//! fields are documented in `model/src/command/`.
 
 use model::command::{EventRetention, Joiner, Observation, Placement, Selector};
 use model::{Command, Entry};
@@ -110,7 +113,7 @@ message!(Observation as Observation {
 });
 message!(EventRetention as EventRetention { age_ms, count, bytes });
 
-/// Of a batch.
+/// The entries of a batch.
 impl Stored for Vec<Entry> {
     type Pb = pb::Batch;
 

@@ -1,4 +1,5 @@
-//! The stored form of events, including their audit chain data.
+//! Maps events to and from protobuf. Each event stores a `link`: a hash over its own content and the previous event's link, which makes
+//! changes to the history detectable.
 
 use stratavore_model as model;
 use stratavore_proto::raft as pb;
@@ -19,7 +20,7 @@ mod tests {
     use super::*;
     use crate::record::{decode_event, encode_event};
 
-    fn linked(before: &model::Link) -> RecordedEvent {
+    fn event_after(before: &model::Link) -> RecordedEvent {
         let audit = AuditRecord { verb: "v".into(), arguments: "a=1".into(), outcome: "done".into() };
         let mut event = RecordedEvent {
             id: EventId { incarnation: 1, index: 300, ordinal: 2 },
@@ -40,11 +41,12 @@ mod tests {
     }
 
     proptest! {
-        /// I15: or the event cannot be read at all. An altered byte may also be another encoding of the same value.
+        /// An altered event must be detected (rule I15 in docs/protocol.md). The altered bytes may also fail to decode, or decode to the
+        /// same event.
         #[test]
         fn an_altered_byte_of_a_stored_event_breaks_its_link(at in any::<prop::sample::Index>(), bits in 1_u8..) {
             let before = [3; 32];
-            let event = linked(&before);
+            let event = event_after(&before);
             let mut bytes = encode_event(&event);
             let at = at.index(bytes.len());
             bytes[at] ^= bits;

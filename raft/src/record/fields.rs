@@ -1,4 +1,5 @@
-//! Traits and macros that convert values to and from message fields, so that a record's stored form takes one line per field.
+//! Traits and macros that convert the types of the `model` crate to and from their protobuf messages. With them, the other files of this
+//! module describe a stored type by listing its fields.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -10,14 +11,15 @@ use uuid::Uuid;
 
 use super::RecordError;
 
-/// A value and its representation in a message: a number, text, bytes, or a message of its own.
+/// Converts a value to and from its protobuf form: a number, a string, bytes or a message.
 pub(crate) trait Stored: Sized {
     type Pb;
     fn store(&self) -> Self::Pb;
     fn load(stored: Self::Pb) -> Result<Self, RecordError>;
 }
 
-/// A value as a field of a message. That is not always what [`Stored`] gives, since prost lets every message be absent.
+/// Converts a value to and from a field of a generated message. It differs from [`Stored`] because prost wraps every nested message in an
+/// `Option`, and a required field must report `None` as an error.
 pub(crate) trait Field: Sized {
     type Pb;
     fn put(&self) -> Self::Pb;
@@ -49,6 +51,7 @@ impl<T: Stored> Field for Vec<T> {
     }
 }
 
+/// Implements both traits for a smart pointer, by converting the value that it points to.
 macro_rules! pointer {
     ($pointer:ident) => {
         impl<T: Stored> Stored for $pointer<T> {
@@ -80,7 +83,7 @@ macro_rules! pointer {
 pointer!(Arc);
 pointer!(Box);
 
-/// Types that are the same as a value and as a field.
+/// Implements both traits, from two conversion functions, for a type whose protobuf field needs no `Option`.
 macro_rules! scalar {
     ($type:ty as $pb:ty: $store:expr, $load:expr) => {
         impl Stored for $type {
@@ -109,11 +112,12 @@ macro_rules! scalar {
     };
 }
 
+/// Implements both traits for types that protobuf stores unchanged.
 macro_rules! plain {
     ($($type:ty),*) => { $(scalar!($type as $type: Clone::clone, Ok);)* };
 }
 
-/// Text that was written from a validated type.
+/// Implements both traits for validated types that are stored as strings. The literal names the type in a parse error.
 macro_rules! text {
     ($($type:ident $what:literal,)*) => {
         $(scalar!(model::$type as String: ToString::to_string, |text: String| {
@@ -154,7 +158,8 @@ scalar!([u8; 32] as Bytes: |hash: &Self| Bytes::copy_from_slice(hash), |bytes: B
     (*bytes).try_into().map_err(|_| RecordError::Invalid("hash"))
 });
 
-/// An enum and its numbers: 0 is never written, and an unknown number stops the reader.
+/// Implements both traits for an enum that is stored as a protobuf enum. The number 0 is never written, and an unknown number is an
+/// error.
 macro_rules! numbered {
     ($model:ty as $pb:ident, $what:literal, [$($variant:ident),* $(,)?]) => {
         scalar!($model as i32: |value: &Self| match value {
@@ -166,8 +171,13 @@ macro_rules! numbered {
     };
 }
 
-/// A struct and its message. A field `a` has that name in both, `a: b` is `b` in the message, and the parts of `a: T { c: d }` are
-/// fields of the message themselves.
+/// Implements both traits for a struct that is stored as a message. The field list has three forms:
+///
+/// - `a`: the field has this name in the struct and in the message.
+/// - `a: b`: the struct's field `a` is the message's field `b`.
+/// - `a: T { c: d }`: the field `a` is a nested struct `T`, whose field `c` is stored directly in the message's field `d`.
+///
+/// The rules that start with `@` consume the list. They collect a pattern for the struct and the names of the message's fields.
 macro_rules! message {
     ($model:ty as $pb:ident { $($fields:tt)* }) => { message!(@ $model, $pb, [] [] $($fields)*); };
     (@ $model:ty, $pb:ident, [$($pattern:tt)*] [$($names:ident)*]
@@ -210,7 +220,8 @@ macro_rules! message {
     };
 }
 
-/// An enum and a `oneof` with the same names. An unset `oneof` was written by a newer program.
+/// Implements [`Field`] for an enum that is stored as a `oneof` with the same variant names. A `oneof` that decodes as unset holds a
+/// variant of a newer program, which is an error.
 macro_rules! choice {
     ($model:ty as $($pb:ident)::+, $what:literal, [$($variant:ident),* $(,)?]) => {
         impl Field for $model {

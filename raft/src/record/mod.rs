@@ -1,8 +1,8 @@
-//! Replicated records and raft positions <-> protobuf. The only place where a `model`
-//! type meets a generated one (the API's own conversions live in `node`).
+//! Converts everything that Raft stores and replicates to and from protobuf: commands, the rows of the state, events and log positions.
+//! The conversions for the public API are in the `node` crate.
 //!
-//! Loading is strict: an absent part, an unknown number or an unset choice is an error and stops the node,
-//! since skipping what a newer version wrote would make nodes differ (P22).
+//! Decoding is strict. A missing field, an unknown enum number or an unset `oneof` is an error that stops the node, because skipping data
+//! from a newer version would make the nodes' states differ (rule P22 in docs/protocol.md).
 
 mod channel;
 mod commands;
@@ -31,7 +31,7 @@ pub enum RecordError {
     Missing(&'static str),
     #[error("{0} is not valid")]
     Invalid(&'static str),
-    /// A newer program wrote it: the node must stop, never skip (P22).
+    /// A newer program wrote the data. The node must stop rather than skip it.
     #[error("this build does not know the {0} (written by a newer version)")]
     Unknown(&'static str),
     #[error("the bytes do not decode: {0}")]
@@ -44,13 +44,13 @@ impl From<RecordError> for std::io::Error {
     }
 }
 
-/// The bytes of a proposal.
+/// Encodes an entry as it is stored in the Raft log.
 pub fn encode_entry(entry: &model::Entry) -> Bytes {
     entry.store().encode_to_vec().into()
 }
 
-/// The entry that carries a batch of proposals; each of them is decided separately.
-pub(crate) fn batch_of(at: model::Millis) -> model::Entry {
+/// An empty batch entry with the timestamp `at`. The caller adds the proposals, each of which is accepted or refused separately.
+pub(crate) fn empty_batch(at: model::Millis) -> model::Entry {
     let command = model::Command::Batch(Vec::new());
     model::Entry { actor: model::Actor::System, request_id: None, at, term: None, command }
 }
@@ -59,12 +59,12 @@ pub(crate) fn batch_of(at: model::Millis) -> model::Entry {
 /// again.
 pub(crate) fn encode_batch<'a>(at: model::Millis, parts: impl Iterator<Item = &'a Bytes> + Clone) -> Bytes {
     use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
-    /// `Entry.batch` and `Batch.entries` in `record.proto`.
+    /// The field numbers of `Entry.batch` and `Batch.entries` in `record.proto`.
     const BATCH: u32 = 32;
     const ENTRIES: u32 = 1;
     let framed = |part: &Bytes| 1 + encoded_len_varint(part.len() as u64) + part.len();
     let length: usize = parts.clone().map(framed).sum();
-    let mut head = batch_of(at).store();
+    let mut head = empty_batch(at).store();
     head.command = None;
     let mut bytes = Vec::with_capacity(length + head.encoded_len() + 16);
     head.encode_raw(&mut bytes);

@@ -1,4 +1,7 @@
-//! Stored forms shared by commands, rows and events.
+//! Maps the types that commands, rows and events share to and from protobuf. The types are documented in the `model` crate.
+//!
+//! `numbered!` stores an enum as a number, `scalar!` stores a value by two conversion functions, and `message!` lists the fields of a
+//! struct, where `a: b` means that the field `a` is called `b` in the message. The macros are in `fields.rs`.
 
 use std::collections::BTreeMap;
 

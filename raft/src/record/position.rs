@@ -1,4 +1,4 @@
-//! Log ids, votes, memberships and log entries <-> protobuf.
+//! Converts openraft's log ids, votes, memberships and log entries to and from protobuf.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +32,7 @@ pub(crate) fn vote_from_pb(vote: pb::Vote) -> Vote {
     }
 }
 
-/// A vote that a message must carry.
+/// Converts a vote that a message must contain, and fails if it is absent.
 pub(crate) fn required_vote(vote: Option<pb::Vote>) -> Result<Vote, RecordError> {
     vote.map(vote_from_pb).ok_or(RecordError::Missing("vote"))
 }

@@ -1,5 +1,7 @@
-//! Tests: the log that a version stored gives the same state in every later version (P22). Each file in `logs/` is written once, by the
-//! version it is named after, and never changed; a new version adds its own.
+//! Tests that a log written by an earlier cluster version still gives the same state when it is replayed (rule P22 in docs/protocol.md).
+//! States are compared by their digest, a hash over all rows.
+//!
+//! `logs/` has a log and its digest for each cluster version. These files must never change once that version is released.
 
 use std::io::Write;
 
@@ -12,10 +14,10 @@ mod lab;
 #[path = "../../../model/tests/story/mod.rs"]
 mod story;
 
-/// The term of every entry, as in the recorded history.
+/// The Raft term in which every stored entry was applied.
 const TERM: u64 = 3;
 
-fn stored(name: &str) -> Vec<u8> {
+fn read_log_file(name: &str) -> Vec<u8> {
     std::fs::read(std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/record/logs").join(name))
         .unwrap()
 }
@@ -24,8 +26,8 @@ fn hex(digest: [u8; 32]) -> String {
     digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The state after a stored log: entries, each prefixed with its length in four big-endian bytes.
-fn replayed(mut log: &[u8]) -> State {
+/// Applies a stored log to an empty state. In the file, each entry is prefixed with its length in four big-endian bytes.
+fn replay(mut log: &[u8]) -> State {
     let (mut state, mut changes) = (State::new(), Changes::new());
     let mut index = 0;
     while let Some((length, rest)) = log.split_first_chunk::<4>() {
@@ -38,26 +40,26 @@ fn replayed(mut log: &[u8]) -> State {
     state
 }
 
-/// The state after that version's log. Checks that it has the digest stored with the log, also after being written out.
-fn gives_its_digest(version: u32) -> State {
-    let state = replayed(&stored(&format!("version-{version}.log")));
-    let digest = stored(&format!("version-{version}.digest"));
+/// Replays the log of `version`, and checks that the state has the stored digest, also after its rows are encoded and decoded again.
+fn assert_replay_matches_digest(version: u32) -> State {
+    let state = replay(&read_log_file(&format!("version-{version}.log")));
+    let digest = read_log_file(&format!("version-{version}.digest"));
     assert_eq!(hex(state.digest()).as_bytes(), digest.trim_ascii());
     assert_eq!(state.digest(), state.recomputed_digest());
     let rows = state.rows().map(|row| super::decode_row(&super::encode_row(&row)).unwrap());
-    let again = State::from_rows(rows);
-    assert_eq!((again.digest(), again.audit_head()), (state.digest(), state.audit_head()));
+    let reloaded = State::from_rows(rows);
+    assert_eq!((reloaded.digest(), reloaded.audit_head()), (state.digest(), state.audit_head()));
     state
 }
 
 #[test]
 fn p22_the_stored_log_of_version_5_gives_its_digest() {
-    gives_its_digest(5);
+    assert_replay_matches_digest(5);
 }
 
 #[test]
 fn p22_the_stored_log_of_version_6_gives_its_digest() {
-    gives_its_digest(6);
+    assert_replay_matches_digest(6);
 }
 
 #[test]

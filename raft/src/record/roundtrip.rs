@@ -1,4 +1,4 @@
-//! Tests: every command, row and event comes back as it was stored.
+//! Tests that every command, row and event is unchanged after encoding and decoding. The field values are arbitrary.
 
 mod channel;
 mod inbox;
@@ -25,8 +25,8 @@ use stratavore_model as model;
 use uuid::Uuid;
 
 use super::{
-    RecordError, batch_of, decode_entry, decode_event, decode_row, encode_batch, encode_entry, encode_event,
-    encode_row,
+    RecordError, decode_entry, decode_event, decode_row, empty_batch, encode_batch, encode_entry,
+    encode_event, encode_row,
 };
 
 fn runner() -> RunnerId {
@@ -267,7 +267,7 @@ fn entry(command: Command) -> Entry {
 }
 
 #[test]
-fn every_command_comes_back() {
+fn every_command_round_trips() {
     let mut commands = cluster_commands();
     commands.extend(runner_commands());
     commands.extend(host_and_token_commands());
@@ -285,11 +285,11 @@ fn every_command_comes_back() {
 }
 
 #[test]
-fn proposals_put_together_are_a_batch() {
+fn a_batch_encoded_from_its_parts_equals_the_batch_encoded_whole() {
     let entries: Vec<Entry> = runner_commands().into_iter().chain(cluster_commands()).map(entry).collect();
     let parts: Vec<_> = entries.iter().map(encode_entry).collect();
     for at in [Millis(0), Millis(u64::MAX)] {
-        let whole = Entry { command: Command::Batch(entries.clone()), ..batch_of(at) };
+        let whole = Entry { command: Command::Batch(entries.clone()), ..empty_batch(at) };
         assert_eq!(encode_batch(at, parts.iter()), encode_entry(&whole));
     }
 }
@@ -421,7 +421,7 @@ fn segment(chain: Option<model::ChainRecord>) -> Row {
 }
 
 #[test]
-fn every_row_comes_back() {
+fn every_row_round_trips() {
     use model::{StoredReply, TokenState};
     let used = TokenState::Used { spki: [4; 32], identity: Actor::Host(host()), at: Millis(5) };
     let states = [TokenState::Unused, used, TokenState::Revoked { at: Millis(6) }];
@@ -455,7 +455,7 @@ fn every_row_comes_back() {
 }
 
 #[test]
-fn every_kind_of_event_comes_back() {
+fn every_kind_of_event_round_trips() {
     for kind in model::EventKind::ALL {
         let event = model::RecordedEvent {
             id: EVENT,
@@ -483,8 +483,8 @@ fn every_kind_of_event_comes_back() {
 }
 
 #[test]
-fn p22_what_a_newer_version_wrote_is_refused_not_skipped() {
-    // Field 900 of a row, set by nobody yet.
+fn p22_data_from_a_newer_version_is_refused_not_skipped() {
+    // A row with field number 900, which no version uses yet.
     assert_eq!(decode_row(&[0xa2, 0x38, 0x00]), Err(RecordError::Unknown("table")));
     let mut stored = super::Stored::store(&runner::full_row());
     stored.state = 99;

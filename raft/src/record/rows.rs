@@ -1,4 +1,7 @@
-//! Rows of the replicated state, by table.
+//! Maps the rows of the replicated state to and from protobuf. The types and their fields are documented in the `model` crate.
+//!
+//! In `message!`, a field `a` has the same name in the struct and in the message, `a: b` is called `b` in the message, and `a: T { c: d
+//! }` flattens a nested struct. `choice!` maps an enum to a `oneof`. The macros are in `fields.rs`.
 
 use model::{Row, StoredReply, TokenState, Want};
 use stratavore_model as model;
@@ -108,7 +111,8 @@ impl Field for Want {
     }
 }
 
-/// Absent when nothing is marked, as for every runner of the first release.
+/// `Marks` holds optional facts about a runner. The message is left out when none is set, so that rows of the first release keep their
+/// bytes.
 impl Field for model::Marks {
     type Pb = Option<pb::Marks>;
 

@@ -1,4 +1,5 @@
-//! Usage, budgets, the bill and the limits of providers.
+//! Maps token usage, budgets, charges and the rate limits of model providers to and from protobuf. The types are documented in
+//! `model/src/spending/`. In `message!`, `a: b` means that the struct's field `a` is called `b` in the message.
 
 use stratavore_model::spending::{self, Spending};
 use stratavore_proto::raft as pb;
@@ -6,7 +7,8 @@ use stratavore_proto::raft as pb;
 use super::RecordError;
 use super::fields::{Field, Stored, choice, message, scalar};
 
-macro_rules! words {
+/// Implements the conversions for enums that are stored as their name.
+macro_rules! stored_by_name {
     ($($type:ident),*) => {
         $(scalar!(spending::$type as String: |word: &Self| word.as_str().to_owned(), |word: String| {
             Self::parse(&word).ok_or(RecordError::Unknown("kind of budget"))
@@ -14,7 +16,7 @@ macro_rules! words {
     };
 }
 
-words!(Period, Unit, Action);
+stored_by_name!(Period, Unit, Action);
 choice!(Spending as pb::spending_row::Row, "row of spending", [Budget, Charge, Limit, Meter, Prices]);
 
 impl Stored for Spending {

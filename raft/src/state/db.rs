@@ -1,4 +1,6 @@
-//! One state database on disk: its cells, keys and rows, and the lifetime of its directory.
+//! One state database on disk. It holds the rows of the replicated state, the events, and a few single values (cells), such as the
+//! applied position. One cell holds the digest, a hash over all rows, which reveals rows that were changed outside the program (rule P24
+//! in docs/protocol.md).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,7 +21,7 @@ use crate::record::position::{
 use crate::record::{Stored, decode_row};
 use crate::types::{LogId, StoredMembership};
 
-/// Meta cells of a state database. Stored numbers, never reused.
+/// The single values in the `meta` column family. The numbers are stored on disk as keys, so they must never be changed or reused.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Cell {
     Applied = 1,
@@ -29,7 +31,7 @@ pub(crate) enum Cell {
     Digest = 5,
 }
 
-/// Whose database it is.
+/// The node and cluster that a database belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Identity {
     pub(crate) node_id: model::NodeId,
@@ -41,7 +43,7 @@ impl Identity {
         pb::StoreIdentity { node_id: self.node_id.0, cluster_id: self.cluster_id.to_string(), format: FORMAT }
     }
 
-    /// Compares with the identity recorded in the database in `dir`.
+    /// Checks that `found`, the identity stored in the database in `dir`, equals this one, and that its storage format is supported.
     pub(crate) fn check(&self, dir: &Path, found: Option<pb::StoreIdentity>) -> Result<(), OpenError> {
         let found =
             found.ok_or_else(|| db::corrupt(dir.to_path_buf(), "the database has no node and cluster id"))?;
@@ -64,7 +66,7 @@ impl Identity {
     }
 }
 
-/// An open database and its directory, which is deleted with it once it is superseded.
+/// An open state database. If a newer database has superseded it, dropping it deletes its directory.
 #[derive(Debug)]
 pub(crate) struct StateDb {
     db: Option<DB>,
@@ -74,7 +76,7 @@ pub(crate) struct StateDb {
 
 impl Drop for StateDb {
     fn drop(&mut self) {
-        // Closed first: RocksDB still writes its own log while it closes.
+        // Close the database first, because RocksDB writes to its directory while it closes.
         drop(self.db.take());
         if self.superseded.load(Ordering::Relaxed)
             && let Err(error) = std::fs::remove_dir_all(&self.path)
@@ -90,7 +92,7 @@ impl StateDb {
         Ok(Self { db: Some(db), path: path.to_path_buf(), superseded: AtomicBool::new(false) })
     }
 
-    /// A finished snapshot, read only.
+    /// Opens a finished snapshot read-only.
     pub(crate) fn open_snapshot(path: &Path) -> io::Result<Self> {
         let db = db::open_snapshot(path)?;
         Ok(Self { db: Some(db), path: path.to_path_buf(), superseded: AtomicBool::new(false) })
@@ -100,7 +102,7 @@ impl StateDb {
         &self.path
     }
 
-    /// The directory is removed when the last user is gone.
+    /// Marks the directory for deletion when this value is dropped.
     pub(crate) fn supersede(&self) {
         self.superseded.store(true, Ordering::Relaxed);
     }
@@ -140,33 +142,34 @@ impl StateDb {
         Ok(stored.map(model::EventId::load).transpose()?)
     }
 
-    /// The digest that was written with the rows; none in a database of the first release.
+    /// The digest that was written with the rows. A database of the first release has none.
     pub(crate) fn digest(&self) -> io::Result<Option<[u8; 32]>> {
         let db = self.db()?;
         let value = db.get_cf(family(db, META)?, [Cell::Digest as u8]).map_err(to_io)?;
         value.map(|value| open_digest(&value)).transpose()
     }
 
-    /// Why `loaded` differs from what was written (P24): its rows were changed outside the program.
+    /// Compares the digest of `loaded` with the stored digest. Returns a description of the damage if they differ.
     pub(crate) fn damage(&self, loaded: &model::State) -> io::Result<Option<String>> {
         let written = self.digest()?;
-        Ok(written.filter(|written| *written != loaded.digest()).map(|_| altered(&self.path)))
+        Ok(written.filter(|written| *written != loaded.digest()).map(|_| altered_rows_message(&self.path)))
     }
 
-    /// Rereads every row from one consistent view, and compares with the digest written with them: the slow scrub of P24. Returns what
-    /// is wrong.
+    /// Rereads every row from one consistent view of the database, and compares their digest with the stored one. Returns a description
+    /// of the damage if they differ. This is slow.
     pub(crate) fn scrub(&self) -> io::Result<Option<String>> {
         let db = self.db()?;
-        let moment = db.snapshot();
-        let Some(written) = moment.get_cf(family(db, META)?, [Cell::Digest as u8]).map_err(to_io)? else {
+        let view = db.snapshot();
+        let Some(written) = view.get_cf(family(db, META)?, [Cell::Digest as u8]).map_err(to_io)? else {
             return Ok(None);
         };
         let written = open_digest(&written)?;
-        let rows = moment.iterator_cf(family(db, ROWS)?, IteratorMode::Start);
-        Ok((read_rows(rows, |rows| model::State::digest_of(rows))? != written).then(|| altered(&self.path)))
+        let rows = view.iterator_cf(family(db, ROWS)?, IteratorMode::Start);
+        Ok((read_rows(rows, |rows| model::State::digest_of(rows))? != written)
+            .then(|| altered_rows_message(&self.path)))
     }
 
-    /// Every row, decoded; each must be stored under its own key.
+    /// Decodes all rows into a state. Fails if a row is stored under the wrong key.
     pub(crate) fn load(&self) -> io::Result<model::State> {
         let db = self.db()?;
         read_rows(db.iterator_cf(family(db, ROWS)?, IteratorMode::Start), |rows| {
@@ -174,7 +177,7 @@ impl StateDb {
         })
     }
 
-    /// The digest of what [`Self::load`] would give.
+    /// The digest of the state that [`Self::load`] would return.
     pub(crate) fn digest_of_rows(&self) -> io::Result<[u8; 32]> {
         let db = self.db()?;
         read_rows(db.iterator_cf(family(db, ROWS)?, IteratorMode::Start), |rows| {
@@ -185,14 +188,15 @@ impl StateDb {
 
 type Item = Result<(Box<[u8]>, Box<[u8]>), rocksdb::Error>;
 
-/// Hands the rows to `take` one at a time: all of them together may be a gigabyte.
+/// Passes the rows to `consume` as an iterator, because all rows together may take a gigabyte.
 fn read_rows<T>(
     items: impl Iterator<Item = Item>,
-    take: impl FnOnce(&mut dyn Iterator<Item = model::Row>) -> T,
+    consume: impl FnOnce(&mut dyn Iterator<Item = model::Row>) -> T,
 ) -> io::Result<T> {
     let mut failed = None;
-    let taken = take(&mut items.map_while(|item| read_row(item).map_err(|error| failed = Some(error)).ok()));
-    failed.map_or(Ok(taken), Err)
+    let result =
+        consume(&mut items.map_while(|item| read_row(item).map_err(|error| failed = Some(error)).ok()));
+    failed.map_or(Ok(result), Err)
 }
 
 fn read_row(item: Item) -> io::Result<model::Row> {
@@ -210,7 +214,7 @@ fn open_digest(value: &[u8]) -> io::Result<[u8; 32]> {
     record.body.try_into().map_err(|_| invalid("a digest has 32 bytes".into()))
 }
 
-fn altered(path: &Path) -> String {
+fn altered_rows_message(path: &Path) -> String {
     format!(
         "the rows in {} are not those that were written: their digest differs; the disk or a program changed them",
         path.display()
@@ -221,7 +225,7 @@ fn invalid(detail: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, detail)
 }
 
-/// Table number, then the row's key within the table.
+/// The database key of a row: the table's number, followed by the row's key within the table.
 pub(crate) fn row_key(key: &model::RowKey) -> Vec<u8> {
     let mut bytes = vec![key.table().number()];
     bytes.extend_from_slice(&key.to_bytes());
@@ -257,12 +261,12 @@ pub(crate) fn put_trimmed(db: &DB, batch: &mut WriteBatch, upto: &model::EventId
     put_cell(db, batch, Cell::TrimmedUpto, &upto.store().encode_to_vec())
 }
 
-/// "term-index", the name of a snapshot's directory; "empty" before anything is applied.
+/// The name of a snapshot's directory: `TERM-INDEX`, or `empty` before any entry is applied.
 pub(crate) fn position_name(id: Option<&LogId>) -> String {
     id.map_or_else(|| "empty".into(), |id| format!("{}-{}", id.committed_leader_id().term, id.index()))
 }
 
-/// The applied index as watchers see it: 0 while there is none.
+/// The index of the last applied entry, or 0 if there is none.
 pub(crate) fn applied_index(applied: Option<&LogId>) -> u64 {
     applied.copied().next_index().saturating_sub(1)
 }

@@ -1,5 +1,8 @@
-//! P24: compares digests at equal positions between nodes. The program quarantines a node that differs from a majority of voters, and
-//! that node rebuilds its state.
+//! Compares the states of the nodes by their digests, which are hashes over all rows (rule P24 in docs/protocol.md). Digests are
+//! comparable only at the same log index, so each node remembers its digests at some recent indexes.
+//!
+//! A node that differs from a majority of the voters is quarantined by the caller: it serves nothing until it has copied another node's
+//! state.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -14,14 +17,14 @@ use stratavore_proto::raft as pb;
 use crate::client::handle::Handle;
 use crate::state::store::StateStore;
 
-/// Every node records its digest at each multiple of this, so that there is an equal position to compare at.
+/// Every node records its digest at each index that is a multiple of this, so that nodes have an index in common.
 const RECORD_EVERY: u64 = 16;
 
-/// Recorded digests: a node may be 16 k entries behind the others and still be compared.
+/// How many digests a node remembers. A node can be 16,384 entries behind the others and still be compared.
 const RECORDED_MAX: usize = 1024;
 
 /// A peer that takes longer counts as unresponsive this time.
-const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) type Digest = [u8; 32];
 
@@ -65,19 +68,21 @@ impl Digests {
     }
 }
 
-/// A node's position, and its digest at the requested index, if any.
+/// A node's answer to a request for its digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct DigestProbe {
     applied: u64,
+    /// The newest index for which the node has recorded a digest.
     recorded: u64,
+    /// The digest at the requested index, if the node has it.
     digest: Option<Digest>,
 }
 
-/// This node's answer; `index` 0 asks only for its position.
-pub(crate) fn look(store: &StateStore, index: u64) -> DigestProbe {
+/// Answers a request for the digest at `index`. An `index` of 0 asks only for this node's positions.
+pub(crate) fn probe(store: &StateStore, index: u64) -> DigestProbe {
     let (applied, current) = {
         let image = store.image();
-        (crate::state::store::applied_of(&image), image.state.digest())
+        (crate::state::store::applied_index_of(&image), image.state.digest())
     };
     let digest = if index == applied { Some(current) } else { store.digests().at(index) };
     DigestProbe { applied, recorded: store.digests().newest(), digest: digest.filter(|_| index > 0) }
@@ -98,56 +103,62 @@ impl DigestProbe {
     }
 }
 
-/// What a comparison found.
+/// The result of comparing the nodes' digests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DigestReport {
-    /// The position at which states were compared; 0 when there is no common one yet.
+    /// The log index at which the states were compared; 0 if the nodes have none in common yet.
     pub index: u64,
     /// The digest of a majority of voters; none when no majority agrees.
     pub majority: Option<[u8; 32]>,
     /// Nodes with the majority's digest.
     pub agree: BTreeSet<NodeId>,
-    /// Nodes with another one: each must be quarantined (P24).
+    /// Nodes whose digest differs from the majority's. Each must be quarantined.
     pub differ: BTreeSet<NodeId>,
-    /// Nodes that did not answer or were at another position.
+    /// Nodes that did not answer, or have no digest for that index.
+    // RENAME: without_digest
     pub silent: BTreeSet<NodeId>,
-    /// Digests differ and there is no majority: alarm only.
+    /// Whether digests differ although no majority agrees. This only raises an alarm.
     pub disputed: bool,
 }
 
 /// Evaluates the answers at one index: only voters make a majority, but any node can differ from it.
-fn judge(index: u64, voters: &BTreeSet<NodeId>, answers: &BTreeMap<NodeId, Option<Digest>>) -> DigestReport {
+fn evaluate(
+    index: u64,
+    voters: &BTreeSet<NodeId>,
+    answers: &BTreeMap<NodeId, Option<Digest>>,
+) -> DigestReport {
     let mut counts: BTreeMap<Digest, usize> = BTreeMap::new();
-    let given = || answers.iter().filter_map(|(node, digest)| Some((*node, (*digest)?)));
-    for (_, digest) in given().filter(|(node, _)| voters.contains(node)) {
+    let answered = || answers.iter().filter_map(|(node, digest)| Some((*node, (*digest)?)));
+    for (_, digest) in answered().filter(|(node, _)| voters.contains(node)) {
         *counts.entry(digest).or_default() += 1;
     }
     let majority = counts.iter().find(|(_, count)| **count > voters.len() / 2).map(|(digest, _)| *digest);
-    let with = |same: bool| {
+    let nodes_matching = |same: bool| {
         let wanted = majority;
-        given()
+        answered()
             .filter(move |(_, digest)| wanted.is_some_and(|m| (m == *digest) == same))
             .map(|(node, _)| node)
     };
-    let distinct: BTreeSet<Digest> = given().map(|(_, digest)| digest).collect();
+    let distinct: BTreeSet<Digest> = answered().map(|(_, digest)| digest).collect();
     DigestReport {
         index,
         majority,
-        agree: with(true).collect(),
-        differ: with(false).collect(),
+        agree: nodes_matching(true).collect(),
+        differ: nodes_matching(false).collect(),
         silent: answers.iter().filter(|(_, digest)| digest.is_none()).map(|(node, _)| *node).collect(),
         disputed: majority.is_none() && distinct.len() > 1,
     }
 }
 
-/// The position to compare at: the current one if all nodes share it, else the newest recorded one that a majority has reached.
-fn common_index(looks: &BTreeMap<NodeId, DigestProbe>, members: usize) -> u64 {
-    let mut applied = looks.values().map(|look| look.applied);
+/// Chooses the index to compare at: the applied index if it is the same on all nodes, otherwise the newest recorded index that a majority
+/// of the members has reached.
+fn common_index(probes: &BTreeMap<NodeId, DigestProbe>, members: usize) -> u64 {
+    let mut applied = probes.values().map(|probe| probe.applied);
     let first = applied.next().unwrap_or(0);
     if applied.all(|other| other == first) {
         return first;
     }
-    let mut recorded: Vec<u64> = looks.values().map(|look| look.recorded).collect();
+    let mut recorded: Vec<u64> = probes.values().map(|probe| probe.recorded).collect();
     recorded.sort_unstable_by(|a, b| b.cmp(a));
     recorded.get(members / 2).copied().unwrap_or(0)
 }
@@ -156,26 +167,26 @@ impl Handle {
     /// The digest of this node's state at `index`, if that is the current or a recorded position.
     #[must_use]
     pub fn digest_at(&self, index: u64) -> Option<[u8; 32]> {
-        look(&self.shared.state, index).digest
+        probe(&self.shared.state, index).digest
     }
 
-    /// Compares this node's state with its peers' at an equal position (P24). Any node may ask; a node that finds
-    /// itself in `differ` must quarantine itself and call [`Self::rebuild_state_from`] with one of `agree`.
+    /// Compares this node's state with those of its peers. Any node may call this. If the node finds itself in `differ`, it must
+    /// quarantine itself and call [`Self::rebuild_state_from`] with a node from `agree`.
     pub async fn compare_digests(&self) -> DigestReport {
         let view = self.membership();
         let me = self.core().id();
         let voters: BTreeSet<NodeId> = view.voters().collect();
         let peers: Vec<NodeId> = view.members.iter().map(|m| m.node).filter(|node| *node != me).collect();
-        let mut looks: BTreeMap<NodeId, DigestProbe> = self.ask_digests(&peers, 0).await;
-        looks.insert(me, look(&self.shared.state, 0));
-        let index = common_index(&looks, view.members.len());
+        let mut probes: BTreeMap<NodeId, DigestProbe> = self.ask_digests(&peers, 0).await;
+        probes.insert(me, probe(&self.shared.state, 0));
+        let index = common_index(&probes, view.members.len());
         let mut answers: BTreeMap<NodeId, Option<Digest>> = peers.iter().map(|peer| (*peer, None)).collect();
         if index > 0 {
             let found = self.ask_digests(&peers, index).await;
-            answers.extend(found.into_iter().map(|(node, look)| (node, look.digest)));
+            answers.extend(found.into_iter().map(|(node, probe)| (node, probe.digest)));
             answers.insert(me, self.digest_at(index));
         }
-        judge(index, &voters, &answers)
+        evaluate(index, &voters, &answers)
     }
 
     async fn ask_digests(&self, peers: &[NodeId], index: u64) -> BTreeMap<NodeId, DigestProbe> {
@@ -183,7 +194,7 @@ impl Handle {
             let member = self.member(peer)?;
             let mut client = self.shared.forwarder.network().client(peer.0, &member.raft_address);
             let call = client.digest(pb::DigestRequest { index });
-            let answer = tokio::time::timeout(ASK_TIMEOUT, call).await.ok()?.ok()?;
+            let answer = tokio::time::timeout(REQUEST_TIMEOUT, call).await.ok()?.ok()?;
             Some((peer, DigestProbe::from_pb(answer.get_ref())))
         };
         join_all(peers.iter().copied().map(ask)).await.into_iter().flatten().collect()
@@ -198,40 +209,41 @@ mod tests {
         ids.iter().copied().map(NodeId).collect()
     }
 
-    fn answers(given: &[(u64, Option<u8>)]) -> BTreeMap<NodeId, Option<Digest>> {
-        given.iter().map(|(node, digest)| (NodeId(*node), digest.map(|byte| [byte; 32]))).collect()
+    fn answers(digest_bytes: &[(u64, Option<u8>)]) -> BTreeMap<NodeId, Option<Digest>> {
+        digest_bytes.iter().map(|(node, digest)| (NodeId(*node), digest.map(|byte| [byte; 32]))).collect()
     }
 
     #[test]
     fn p24_a_majority_of_voters_decides_who_differs() {
         let voters = nodes(&[1, 2, 3]);
-        let report = judge(32, &voters, &answers(&[(1, Some(7)), (2, Some(8)), (3, Some(7)), (4, Some(9))]));
+        let report =
+            evaluate(32, &voters, &answers(&[(1, Some(7)), (2, Some(8)), (3, Some(7)), (4, Some(9))]));
         assert_eq!(report.majority, Some([7; 32]));
         assert_eq!((report.agree, report.differ), (nodes(&[1, 3]), nodes(&[2, 4])));
         assert!(!report.disputed);
 
-        // Learners do not make a majority, and an unresponsive voter counts against one.
-        let report = judge(32, &voters, &answers(&[(1, Some(7)), (2, None), (3, Some(8)), (4, Some(7))]));
+        // Learners do not count toward a majority, and a voter that does not answer still counts toward the total.
+        let report = evaluate(32, &voters, &answers(&[(1, Some(7)), (2, None), (3, Some(8)), (4, Some(7))]));
         assert_eq!(report.majority, None);
         assert!(report.disputed && report.differ.is_empty());
         assert_eq!(report.silent, nodes(&[2]));
 
-        let report = judge(32, &voters, &answers(&[(1, Some(7)), (2, None), (3, None)]));
+        let report = evaluate(32, &voters, &answers(&[(1, Some(7)), (2, None), (3, None)]));
         assert!(!report.disputed, "one answer is no dispute");
     }
 
     #[test]
     fn a_node_that_is_far_behind_does_not_hold_up_the_others() {
         let at = |applied, recorded| DigestProbe { applied, recorded, digest: None };
-        let looks =
+        let probes =
             |all: &[DigestProbe]| all.iter().enumerate().map(|(n, l)| (NodeId(n as u64), *l)).collect();
-        assert_eq!(common_index(&looks(&[at(70, 64), at(70, 64), at(70, 64)]), 3), 70);
-        assert_eq!(common_index(&looks(&[at(70, 64), at(71, 64), at(9, 0)]), 3), 64);
-        assert_eq!(common_index(&looks(&[at(70, 64), at(90, 80), at(85, 80)]), 3), 80);
+        assert_eq!(common_index(&probes(&[at(70, 64), at(70, 64), at(70, 64)]), 3), 70);
+        assert_eq!(common_index(&probes(&[at(70, 64), at(71, 64), at(9, 0)]), 3), 64);
+        assert_eq!(common_index(&probes(&[at(70, 64), at(90, 80), at(85, 80)]), 3), 80);
     }
 
     #[test]
-    fn what_is_recorded_is_bounded_and_found() {
+    fn recorded_digests_are_bounded_and_found_by_index() {
         let digests = Digests::default();
         for n in 1..=3000_u64 {
             digests.record(vec![(n * RECORD_EVERY, [n.to_le_bytes()[0]; 32])]);

@@ -1,4 +1,5 @@
-//! The event log in the state database: written in the same batch as the change, read by range, trimmed in apply.
+//! Stores and reads the event log, which is part of the state database. Events are written in the same batch as the change that caused
+//! them. Old events are deleted (trimmed) when an applied entry says so. A second column family indexes the events by runner.
 
 use std::io;
 
@@ -11,10 +12,10 @@ use crate::error::EventError;
 use crate::record::{decode_event, encode_event};
 use crate::state::db::{StateDb, put_trimmed};
 
-/// Events of one read: a page of a subscription, below a megabyte.
+/// Maximum events that one read returns. That many take less than a megabyte.
 pub const EVENTS_READ_MAX: usize = 1024;
 
-/// Bytes of an event's key: incarnation, index, ordinal, big endian, so that keys order as ids do.
+/// The length of an event's key. The key holds the three numbers of the id in big-endian order, so that keys sort like ids.
 const KEY_BYTES: usize = 20;
 
 pub(crate) fn event_key(id: EventId) -> [u8; KEY_BYTES] {
@@ -42,7 +43,7 @@ fn runner_key(runner: RunnerId, event: &[u8]) -> Vec<u8> {
     [runner.as_str().as_bytes(), event].concat()
 }
 
-/// Adds one event and its place in its runner's history.
+/// Adds an event to the batch, and to the index by runner if it concerns a runner.
 pub(crate) fn put_event(db: &DB, batch: &mut WriteBatch, event: &RecordedEvent) -> io::Result<()> {
     let key = event_key(event.id);
     batch.put_cf(family(db, EVENTS)?, key, encode_event(event));
@@ -52,7 +53,7 @@ pub(crate) fn put_event(db: &DB, batch: &mut WriteBatch, event: &RecordedEvent) 
     Ok(())
 }
 
-/// Adds a batch's new events and deletes those that it trims, new ones included.
+/// Adds the new events of `changes` to the batch, and deletes the events that `changes` trims, which may include new ones.
 pub(crate) fn write(db: &DB, batch: &mut WriteBatch, changes: &Changes) -> io::Result<()> {
     for event in changes.events() {
         put_event(db, batch, event)?;
@@ -67,14 +68,14 @@ pub(crate) fn write(db: &DB, batch: &mut WriteBatch, changes: &Changes) -> io::R
         if id >= before {
             break;
         }
-        forget(db, batch, &decode_event(&value)?)?;
+        remove_from_runner_index(db, batch, &decode_event(&value)?)?;
         newest = Some(id);
     }
     for event in changes.events().iter().filter(|event| event.id < before) {
-        forget(db, batch, event)?;
+        remove_from_runner_index(db, batch, event)?;
         newest = newest.max(Some(event.id));
     }
-    // Deletions come after the puts of the same batch, so they win.
+    // This deletion comes after the puts in the same batch, so it also removes new events.
     batch.delete_range_cf(family(db, EVENTS)?, [0; KEY_BYTES], event_key(before));
     match newest {
         Some(newest) => put_trimmed(db, batch, &newest),
@@ -82,14 +83,15 @@ pub(crate) fn write(db: &DB, batch: &mut WriteBatch, changes: &Changes) -> io::R
     }
 }
 
-fn forget(db: &DB, batch: &mut WriteBatch, event: &RecordedEvent) -> io::Result<()> {
+fn remove_from_runner_index(db: &DB, batch: &mut WriteBatch, event: &RecordedEvent) -> io::Result<()> {
     if let Some(runner) = event.runner {
         batch.delete_cf(family(db, RUNNER_EVENTS)?, runner_key(runner, &event_key(event.id)));
     }
     Ok(())
 }
 
-/// Events after `after` (all kept ones for none), oldest first, at most `limit` and [`EVENTS_READ_MAX`].
+/// Returns the events after `after`, or from the oldest stored event, oldest first: at most `limit`, and never more than
+/// [`EVENTS_READ_MAX`].
 pub(crate) fn read_after(
     store: &StateDb,
     after: Option<EventId>,
@@ -112,7 +114,7 @@ pub(crate) fn read_after(
     Ok(events)
 }
 
-/// Kept events up to `upto`, newest first, at most `limit` and [`EVENTS_READ_MAX`].
+/// Returns the stored events up to and including `upto`, newest first: at most `limit`, and never more than [`EVENTS_READ_MAX`].
 pub(crate) fn read_upto(
     store: &StateDb,
     upto: EventId,
@@ -126,31 +128,31 @@ pub(crate) fn read_upto(
         .collect()
 }
 
-/// The oldest kept event.
+/// The id of the oldest stored event.
 pub(crate) fn oldest(store: &StateDb) -> io::Result<Option<EventId>> {
-    first_of(store, IteratorMode::Start)
+    first_id(store, IteratorMode::Start)
 }
 
-/// The newest event.
+/// The id of the newest event.
 pub(crate) fn newest(store: &StateDb) -> io::Result<Option<EventId>> {
-    first_of(store, IteratorMode::End)
+    first_id(store, IteratorMode::End)
 }
 
-/// The newest event up to `id`, even if it was the last one trimmed; none if later ones were trimmed.
+/// The id of the newest event at or before `id`. This may be the last trimmed event. Returns `None` if `id` lies before that one.
 pub(crate) fn newest_upto(store: &StateDb, id: EventId) -> io::Result<Option<EventId>> {
-    match first_of(store, IteratorMode::From(&event_key(id), Direction::Reverse))? {
+    match first_id(store, IteratorMode::From(&event_key(id), Direction::Reverse))? {
         None => Ok(store.trimmed_upto()?.filter(|cut| *cut <= id)),
         kept => Ok(kept),
     }
 }
 
-fn first_of(store: &StateDb, mode: IteratorMode<'_>) -> io::Result<Option<EventId>> {
+fn first_id(store: &StateDb, mode: IteratorMode<'_>) -> io::Result<Option<EventId>> {
     let db = store.db()?;
     let first = db.iterator_cf(family(db, EVENTS)?, mode).next().transpose().map_err(to_io)?;
     first.map(|(key, _)| event_id(&key)).transpose()
 }
 
-/// The newest events of a runner, newest first, at most `limit` and [`EVENTS_READ_MAX`].
+/// Returns a runner's newest events, newest first: at most `limit`, and never more than [`EVENTS_READ_MAX`].
 pub(crate) fn of_runner(
     store: &StateDb,
     runner: RunnerId,

@@ -1,4 +1,4 @@
-//! The state machine that openraft drives: a thin shell around the state store.
+//! Implements openraft's state machine traits by delegating to the [`StateStore`].
 
 use std::io;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::state::snapshot::{self, SnapshotDir};
 use crate::state::store::StateStore;
 use crate::types::{LogId, Response, SnapshotMeta, StoredMembership, TypeConfig};
 
-/// What openraft passes around as a snapshot: a directory, kept alive by its readers.
+/// openraft's handle to a snapshot. The snapshot's directory is not deleted while a handle exists.
 pub(crate) type SnapshotData = Arc<SnapshotDir>;
 
 #[derive(Clone)]
@@ -28,7 +28,7 @@ impl StateMachine {
     }
 }
 
-/// Runs a long piece of disk work off the async threads; its failure ends the node.
+/// Runs slow disk work on a blocking thread. A failure stops the node; `doing` describes the work in that error.
 async fn blocking<T: Send + 'static>(
     store: &StateStore,
     doing: &'static str,
@@ -61,7 +61,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        // openraft hands over at most one committed range; all of it becomes one write batch.
+        // openraft passes at most one range of committed entries per call. They all go into one write batch.
         let batch: Vec<EntryResponder<TypeConfig>> = entries.try_collect().await?;
         let (entries, responders): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
         let answer = |responses: Vec<Response>| {
@@ -89,7 +89,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             Counters::add(&store.counters().snapshots_installed, 1);
             tracing::info!(
                 index = applied_index(meta.last_log_id.as_ref()),
-                "installed a snapshot of the leader's"
+                "installed a snapshot from the leader"
             );
             Ok(())
         })

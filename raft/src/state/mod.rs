@@ -1,4 +1,4 @@
-//! The replicated state on disk and in memory: applied, persisted, sent as a snapshot, compared.
+//! The replicated state in memory and on disk: applying entries, storing the result, snapshots, and comparing states between nodes.
 
 pub(crate) mod db;
 pub(crate) mod digests;

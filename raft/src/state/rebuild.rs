@@ -1,4 +1,5 @@
-//! Damaged state: how a node detects it, and how it replaces it with a peer's state (P24).
+//! Detects that this node's stored state is damaged, and replaces it with a copy from a peer (rule P24 in docs/protocol.md). Damage means
+//! that the rows no longer match their digest, the hash that was stored with them.
 
 use std::time::Duration;
 
@@ -10,21 +11,21 @@ use crate::client::handle::Handle;
 use crate::error::RebuildError;
 use crate::state::snapshot_stream;
 
-/// How long a peer may take to make a checkpoint and begin.
+/// How long a peer may take to create a snapshot and begin sending it.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long this node may take to apply what the peer had; it takes part in replication all the time.
+/// How long this node may take to apply the log up to the position of the peer's snapshot. Replication continues during a rebuild.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Handle {
-    /// Why this node's stored rows differ from what it applied; none if no damage is known. Found at startup and by [`Self::scrub`]. The
-    /// node must then be quarantined (P24).
+    /// Describes the known damage of this node's stored rows, if any. Damage is found at startup and by [`Self::scrub`]. A damaged node
+    /// must serve nothing until it has rebuilt its state.
     #[must_use]
     pub fn state_damage(&self) -> Option<String> {
         self.shared.state.damage()
     }
 
-    /// Reads every stored row and recomputes the digest (P24): the slow scrub. Returns what is wrong.
+    /// Reads every stored row and recomputes the digest, which is slow. Returns a description of the damage, if any.
     ///
     /// # Errors
     /// When the database cannot be read.
@@ -40,26 +41,26 @@ impl Handle {
         Ok(found.await.map_err(|error| RebuildError::Stopped(error.to_string()))??)
     }
 
-    /// Discards this node's state and copies `peer`'s, while log, votes and replication continue (P24). Watchers see a jump (P16).
-    /// Returns the index of the new state.
+    /// Replaces this node's state with a copy of `peer`'s. The node keeps voting and replicating meanwhile. Subscribers of
+    /// [`Self::changes`] are told that the whole state was replaced (rule P16). Returns the index of the new state.
     ///
     /// # Errors
-    /// Nothing was changed then; try another peer.
+    /// See [`RebuildError`]. Nothing was changed then, and the caller can try another peer.
     pub async fn rebuild_state_from(&self, peer: NodeId) -> Result<u64, RebuildError> {
         let member = self.member(peer).ok_or_else(|| {
             RebuildError::Peer(format!("node {peer} is in no configuration of this cluster"))
         })?;
-        let gone =
+        let peer_error =
             |error: &dyn std::fmt::Display| RebuildError::Peer(format!("node {peer} gave no state: {error}"));
         let mut client = self.shared.forwarder.network().client(peer.0, &member.raft_address);
         let parts = tokio::time::timeout(OFFER_TIMEOUT, client.pull_snapshot(pb::PullSnapshotRequest {}))
             .await
-            .map_err(|error| gone(&error))?
-            .map_err(|status| gone(&status.message()))?
+            .map_err(|error| peer_error(&error))?
+            .map_err(|status| peer_error(&status.message()))?
             .into_inner();
         let store = self.shared.state.clone();
         let received =
-            snapshot_stream::receive(&store, parts).await.map_err(|status| gone(&status.message()))?;
+            snapshot_stream::receive(&store, parts).await.map_err(|status| peer_error(&status.message()))?;
         let at = received.meta.last_log_id.map_or(0, |id| id.index());
         let mut applied = self.applied();
         let caught_up = applied.wait_for(|applied| *applied >= at);

@@ -1,5 +1,5 @@
-//! Keeps the answers of applied entries while a caller on this node waits for an entry that it forwarded to the leader. Apply is
-//! deterministic, so the answer computed here equals the leader's and need not be sent.
+//! Keeps the replies of applied entries for callers on this node that forwarded a proposal to the leader. The leader answers only with
+//! the entry's index. Applying is deterministic, so the reply that this node computes equals the leader's.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,11 +8,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use stratavore_model::Reply;
 use tokio::sync::oneshot;
 
-/// Maximum answers kept, counting each part of a batch. The leader's reply arrives within milliseconds of the local apply, and this
-/// covers a second at full speed; a later caller is told that the outcome is unknown.
+/// Maximum replies kept, counting each part of a batch. This covers a second at full speed, and the leader's answer normally arrives
+/// within milliseconds. A caller whose reply was already evicted is told that the outcome is unknown.
 const KEPT_MAX: usize = 65_536;
 
-/// Shared by apply and the waiting proposals.
+/// Shared between the code that applies entries and the callers that wait for replies.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Replies {
     inner: Arc<Inner>,
@@ -21,17 +21,21 @@ pub(crate) struct Replies {
 #[derive(Debug, Default)]
 struct Inner {
     watchers: AtomicUsize,
-    kept: Mutex<KeptReply>,
+    kept: Mutex<KeptReplies>,
 }
 
 #[derive(Debug, Default)]
-struct KeptReply {
+struct KeptReplies {
+    /// The index of the last applied entry.
     applied: u64,
     answers: VecDeque<(u64, Reply)>,
+    /// The sum of [`weight`] over `answers`.
     weight: usize,
+    /// The callers that wait for an entry to be applied, by its index.
     waiting: BTreeMap<u64, oneshot::Sender<Option<Reply>>>,
 }
 
+/// How much a reply counts toward [`KEPT_MAX`].
 fn weight(reply: &Reply) -> usize {
     match reply {
         Reply::Batch(parts) => 1 + parts.len(),
@@ -40,26 +44,26 @@ fn weight(reply: &Reply) -> usize {
 }
 
 impl Replies {
-    fn lock(&self) -> MutexGuard<'_, KeptReply> {
+    fn lock(&self) -> MutexGuard<'_, KeptReplies> {
         self.inner.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps answers from now on; called before the entry can exist.
+    /// Keeps replies until the returned value is dropped. Call this before forwarding the proposal.
     pub(crate) fn watch(&self) -> Watch {
-        // Under the lock, so that it is ordered with the clearing of the last watch.
+        // Take the lock, so that this does not race with the last other [`Watch`] clearing the replies on drop.
         let kept = self.lock();
         self.inner.watchers.fetch_add(1, Ordering::SeqCst);
         drop(kept);
         Watch { replies: self.clone() }
     }
 
-    /// Whether apply has to hand its answers over.
+    /// Whether any caller is watching, so that replies must be kept.
     pub(crate) fn wanted(&self) -> bool {
         self.inner.watchers.load(Ordering::SeqCst) > 0
     }
 
-    /// Called by apply when the state up to `applied` is visible. An index without an answer was a blank, a
-    /// configuration, or came with a snapshot.
+    /// Records that the entries up to `applied` are applied, and wakes the callers that wait for them. An index has no reply if it was a
+    /// blank or membership entry, or was skipped by a snapshot.
     pub(crate) fn applied(&self, applied: u64, answers: impl IntoIterator<Item = (u64, Reply)>) {
         let mut kept = self.lock();
         kept.applied = applied;
@@ -84,21 +88,21 @@ impl Replies {
     }
 }
 
-impl KeptReply {
+impl KeptReplies {
     fn find(&self, index: u64) -> Option<Reply> {
         let at = self.answers.binary_search_by_key(&index, |(index, _)| *index).ok()?;
         self.answers.get(at).map(|(_, reply)| reply.clone())
     }
 }
 
-/// Answers are kept while this exists.
+/// Replies are kept while this exists.
 pub(crate) struct Watch {
     replies: Replies,
 }
 
 impl Watch {
-    /// Waits until `index` is applied here, and returns its answer; none when it is not known any more.
-    pub(crate) async fn of(&self, index: u64) -> Option<Reply> {
+    /// Waits until this node has applied `index`, and returns that entry's reply. Returns `None` if the reply is not known.
+    pub(crate) async fn reply_at(&self, index: u64) -> Option<Reply> {
         let waiter = {
             let mut kept = self.replies.lock();
             if kept.applied >= index {
@@ -138,9 +142,9 @@ mod tests {
         replies.applied(4, [answer(4)]);
         let watch = replies.watch();
         replies.applied(6, [answer(5), answer(6)]);
-        assert_eq!(watch.of(5).await, Some(answer(5).1));
-        assert_eq!(watch.of(4).await, None, "applied before anybody watched");
-        let waiting = tokio::spawn(async move { (watch.of(9).await, watch.of(8).await) });
+        assert_eq!(watch.reply_at(5).await, Some(answer(5).1));
+        assert_eq!(watch.reply_at(4).await, None, "applied before anybody watched");
+        let waiting = tokio::spawn(async move { (watch.reply_at(9).await, watch.reply_at(8).await) });
         tokio::task::yield_now().await;
         replies.applied(8, [answer(8)]);
         replies.applied(9, [answer(9)]);
@@ -150,17 +154,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_jump_over_the_index_answers_that_nothing_is_known() {
+    async fn an_index_skipped_by_a_snapshot_has_no_reply() {
         let replies = Replies::default();
         let watch = replies.watch();
-        let waiting = tokio::spawn(async move { watch.of(7).await });
+        let waiting = tokio::spawn(async move { watch.reply_at(7).await });
         tokio::task::yield_now().await;
         replies.applied(20, []);
         assert_eq!(waiting.await.unwrap(), None);
     }
 
     #[test]
-    fn what_is_kept_is_bounded() {
+    fn the_number_of_kept_replies_is_bounded() {
         let replies = Replies::default();
         let _watch = replies.watch();
         for index in 0..(KEPT_MAX as u64 + 100) {

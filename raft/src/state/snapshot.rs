@@ -1,4 +1,7 @@
-//! Snapshots: a checkpoint of the state database on the sender, a stream of rows in transit, a fresh database on the receiver.
+//! Builds and installs snapshots of the state. A snapshot is a directory with a RocksDB checkpoint of the state database.
+//!
+//! To install one, the node copies it to a new state database, and then rewrites the pointer file `ACTIVE`, which names the database in
+//! use.
 
 use std::fs;
 use std::io;
@@ -16,10 +19,10 @@ use crate::state::db::{StateDb, position_name, put_digest, put_identity, put_mem
 use crate::state::store::{Image, StateStore};
 use crate::types::SnapshotMeta;
 
-/// Gives the exports of one process distinct names.
+/// A counter that gives each exported snapshot its own directory name.
 static EXPORTS: AtomicU64 = AtomicU64::new(0);
 
-/// A finished directory with a database that nobody writes to.
+/// The directory of a complete, read-only snapshot. If it is marked as superseded, dropping it deletes the directory.
 #[derive(Debug)]
 pub(crate) struct SnapshotDir {
     path: PathBuf,
@@ -31,7 +34,7 @@ impl SnapshotDir {
         Self { path, superseded: AtomicBool::new(false) }
     }
 
-    /// A received snapshot: deleted as soon as its rows are installed.
+    /// A received or exported snapshot, whose directory is deleted on drop.
     pub(crate) fn temporary(path: PathBuf) -> Self {
         Self { path, superseded: AtomicBool::new(true) }
     }
@@ -43,7 +46,7 @@ impl SnapshotDir {
 
 impl Drop for SnapshotDir {
     fn drop(&mut self) {
-        // Removed only when the last sender is done with it.
+        // Transfers hold this value in an `Arc`, so none of them is still reading the directory.
         if self.superseded.load(Ordering::Relaxed)
             && let Err(error) = fs::remove_dir_all(&self.path)
         {
@@ -52,7 +55,7 @@ impl Drop for SnapshotDir {
     }
 }
 
-/// Finds the newest finished snapshot and removes everything else from the directory.
+/// Finds the newest finished snapshot, and deletes older and unfinished ones. Unreadable ones are left in place.
 pub(crate) fn newest_snapshot(layout: &Layout) -> io::Result<Option<(SnapshotMeta, Arc<SnapshotDir>)>> {
     fs::create_dir_all(layout.snapshots())?;
     let mut newest: Option<(SnapshotMeta, PathBuf)> = None;
@@ -81,8 +84,8 @@ pub(crate) fn read_meta(path: &Path) -> io::Result<SnapshotMeta> {
     Ok(SnapshotMeta { last_log_id: db.applied()?, last_membership: db.membership()? })
 }
 
-/// Makes a checkpoint durable and makes it the current snapshot. The checkpoint flushes the state database, so the log that it covers
-/// may be purged (P19).
+/// Creates a durable checkpoint and makes it the current snapshot. The checkpoint also flushes the state database, so the log entries
+/// that it covers may be purged afterwards.
 pub(crate) fn build(store: &StateStore) -> io::Result<(SnapshotMeta, Arc<SnapshotDir>)> {
     let snapshots = store.layout().snapshots();
     let temporary = snapshots.join("building.tmp");
@@ -103,7 +106,7 @@ pub(crate) fn build(store: &StateStore) -> io::Result<(SnapshotMeta, Arc<Snapsho
 fn finish(snapshots: &Path, temporary: &Path, meta: &SnapshotMeta) -> io::Result<PathBuf> {
     let path = snapshots.join(position_name(meta.last_log_id.as_ref()));
     if path.exists() {
-        // The same position was built before: the same rows.
+        // A snapshot at this position already exists, and it has the same rows.
         fs::remove_dir_all(temporary)?;
         return Ok(path);
     }
@@ -130,37 +133,38 @@ fn set_current(store: &StateStore, meta: SnapshotMeta, path: PathBuf) -> Arc<Sna
     dir
 }
 
-/// A database made from a snapshot, not in use yet.
+/// A state database that was made from a snapshot and is not in use yet.
 pub(crate) struct Prepared {
     pub(crate) db: StateDb,
+    /// The database's content, loaded into memory.
     pub(crate) image: Image,
-    /// Where the snapshot itself is kept.
-    pub(crate) kept: PathBuf,
+    /// The directory in which the snapshot itself is stored.
+    pub(crate) snapshot_path: PathBuf,
 }
 
-/// Installs a received or stored snapshot: a side directory is filled, checked and loaded, then the pointer
-/// switches. A crash before the switch leaves the old state, one after it the new (DESIGN 4).
+/// Installs a received or stored snapshot: fills, checks and loads a new database, then switches the pointer file to it. A crash leaves
+/// either the old state or the new one.
 pub(crate) fn install(store: &StateStore, meta: &SnapshotMeta, source: &SnapshotDir) -> io::Result<()> {
-    let Prepared { db, image, kept } = prepare(store, meta, source)?;
-    let _writing = store.writing();
-    activate(store, meta, db, image, kept)
+    let Prepared { db, image, snapshot_path } = prepare(store, meta, source)?;
+    let _writing = store.lock_for_writing();
+    activate(store, meta, db, image, snapshot_path)
 }
 
-/// Fills and loads the side directory.
+/// Stores the snapshot in this node's snapshot directory, and creates and loads a new state database from it.
 pub(crate) fn prepare(store: &StateStore, meta: &SnapshotMeta, source: &SnapshotDir) -> io::Result<Prepared> {
     let snapshots = store.layout().snapshots();
-    let kept = snapshots.join(position_name(meta.last_log_id.as_ref()));
-    if source.path() != kept {
+    let snapshot_path = snapshots.join(position_name(meta.last_log_id.as_ref()));
+    if source.path() != snapshot_path {
         let temporary = snapshots.join("installing.tmp");
         remove_if_present(&temporary)?;
         clone_database(source.path(), &temporary)?;
-        remove_if_present(&kept)?;
+        remove_if_present(&snapshot_path)?;
         finish(&snapshots, &temporary, meta)?;
     }
 
     let path = store.next_database();
     remove_if_present(&path)?;
-    clone_database(&kept, &path)?;
+    clone_database(&snapshot_path, &path)?;
     let db = StateDb::open(&path, false).map_err(io::Error::other)?;
     if db.applied()? != meta.last_log_id {
         return Err(io::Error::new(
@@ -177,18 +181,18 @@ pub(crate) fn prepare(store: &StateStore, meta: &SnapshotMeta, source: &Snapshot
     raw.write(batch).map_err(to_io)?;
     raw.flush_wal(true).map_err(to_io)?;
     let image = Image { state, applied: meta.last_log_id, membership: meta.last_membership.clone() };
-    Ok(Prepared { db, image, kept })
+    Ok(Prepared { db, image, snapshot_path })
 }
 
-/// Switches to a prepared database. The caller holds [`StateStore::writing`].
+/// Switches to a prepared database. The caller must hold the guard from [`StateStore::lock_for_writing`].
 pub(crate) fn activate(
     store: &StateStore,
     meta: &SnapshotMeta,
     db: StateDb,
     image: Image,
-    kept: PathBuf,
+    snapshot_path: PathBuf,
 ) -> io::Result<()> {
-    // Entries replayed into it must count as applied before the log covered by the snapshot may be purged.
+    // A rebuild may have replayed entries into this database. Sync them before the log may be purged.
     db.db()?.flush_wal(true).map_err(to_io)?;
     sync_point::reached();
     sync_tree(db.path())?;
@@ -197,11 +201,11 @@ pub(crate) fn activate(
     sync_point::reached();
     store.switch(db, image);
     sync_point::reached();
-    set_current(store, meta.clone(), kept);
+    set_current(store, meta.clone(), snapshot_path);
     Ok(())
 }
 
-/// A checkpoint of the current state, outside the node's own snapshots: for a peer or a backup. Deleted when its last reader is done.
+/// Creates a temporary snapshot of the current state, for a peer or a backup. It is deleted when its last reader is done.
 pub(crate) fn export(store: &StateStore) -> io::Result<(SnapshotMeta, Arc<SnapshotDir>)> {
     let number = EXPORTS.fetch_add(1, Ordering::Relaxed);
     let path = store.layout().state().join(format!("incoming-export-{number}"));
@@ -212,7 +216,7 @@ pub(crate) fn export(store: &StateStore) -> io::Result<(SnapshotMeta, Arc<Snapsh
     Ok((read_meta(exported.path())?, exported))
 }
 
-/// Copies a database that nobody writes to: table files are immutable, so they are linked where possible.
+/// Copies a database that is not being written. Table files are immutable, so they are hard-linked where possible.
 pub(crate) fn clone_database(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir_all(to)?;
     for file in fs::read_dir(from)? {

@@ -1,4 +1,5 @@
-//! A snapshot on the wire: header, chunks of rows, trailer with count and checksum.
+//! Sends and receives a snapshot as a stream of parts: a header, chunks of rows, and a trailer with the row count and a checksum. Backup
+//! files use the same parts.
 
 use std::io;
 use std::sync::Arc;
@@ -29,11 +30,11 @@ use crate::state::snapshot::SnapshotDir;
 use crate::state::store::StateStore;
 use crate::types::{LogId, SnapshotMeta, Vote};
 
-/// Rows of one chunk; well below tonic's message limit with one large row on top.
+/// A chunk is sent once it reaches this size. Even with one large row on top, it stays well below the size limit of a message.
 const CHUNK_BYTES: usize = 1 << 20;
 
 /// Chunks read ahead of the network: a few megabytes per transfer.
-const CHUNKS_AHEAD: usize = 4;
+const CHUNKS_BUFFERED: usize = 4;
 
 const TABLES: [(pb::SnapshotTable, &str); 2] =
     [(pb::SnapshotTable::Rows, ROWS), (pb::SnapshotTable::Events, EVENTS)];
@@ -43,14 +44,14 @@ fn family_of(table: i32) -> Result<&'static str, RecordError> {
     known.map(|(_, family)| family).ok_or(RecordError::Unknown("snapshot table"))
 }
 
-/// Count and checksum over all rows, the same on both ends.
+/// The count and checksum of all rows. Sender and receiver both compute them.
 #[derive(Default)]
-struct Tally {
+struct RowChecksum {
     rows: u64,
     hasher: Hasher,
 }
 
-impl Tally {
+impl RowChecksum {
     fn add(&mut self, row: &pb::SnapshotRow) {
         self.rows += 1;
         self.hasher.update(&row.table.to_le_bytes());
@@ -65,14 +66,14 @@ impl Tally {
     }
 }
 
-/// Reads a snapshot in the background. A failed read breaks the stream off before its trailer, which the
-/// receiver refuses.
+/// Returns the parts of a snapshot as a stream, which a background thread fills. If a read fails, the stream ends without a trailer, and
+/// the receiver refuses the snapshot.
 pub(crate) fn send(
     vote: Vote,
     meta: SnapshotMeta,
     snapshot: SnapshotData,
 ) -> impl Stream<Item = pb::SnapshotRequest> + Send + 'static {
-    let (parts, receiver) = mpsc::channel(CHUNKS_AHEAD);
+    let (parts, receiver) = mpsc::channel(CHUNKS_BUFFERED);
     tokio::task::spawn_blocking(move || {
         let push = |part: Part| {
             parts
@@ -86,7 +87,7 @@ pub(crate) fn send(
     ReceiverStream::new(receiver)
 }
 
-/// Reads a snapshot part by part.
+/// Reads a snapshot, and calls `push` with each part in order.
 pub(crate) fn read_parts(
     vote: &Vote,
     meta: &SnapshotMeta,
@@ -102,7 +103,7 @@ pub(crate) fn read_parts(
         trimmed_upto: store.trimmed_upto()?.put(),
         digest: store.digest()?.map(|digest| bytes::Bytes::copy_from_slice(&digest)),
     }))?;
-    let mut tally = Tally::default();
+    let mut row_checksum = RowChecksum::default();
     let mut chunk = pb::SnapshotChunk::default();
     let mut bytes = 0;
     let db = store.db()?;
@@ -115,7 +116,7 @@ pub(crate) fn read_parts(
                 key: key.into_vec().into(),
                 value: value.into_vec().into(),
             };
-            tally.add(&row);
+            row_checksum.add(&row);
             chunk.rows.push(row);
             if bytes >= CHUNK_BYTES {
                 push(Part::Chunk(std::mem::take(&mut chunk)))?;
@@ -126,7 +127,7 @@ pub(crate) fn read_parts(
     if !chunk.rows.is_empty() {
         push(Part::Chunk(chunk))?;
     }
-    push(Part::Trailer(tally.trailer()))
+    push(Part::Trailer(row_checksum.trailer()))
 }
 
 /// A completely received snapshot, in its own directory.
@@ -136,7 +137,7 @@ pub(crate) struct Received {
     pub(crate) snapshot: SnapshotData,
 }
 
-/// Receives a snapshot into a fresh directory; nothing of it shows until it is installed.
+/// Receives a snapshot into a new directory. The node's state is unaffected until the snapshot is installed.
 pub(crate) async fn receive(
     store: &StateStore,
     mut parts: Streaming<pb::SnapshotRequest>,
@@ -166,17 +167,18 @@ async fn next(parts: &mut Streaming<pb::SnapshotRequest>) -> Result<Option<Part>
 
 /// Fills a fresh database with the parts of a snapshot.
 pub(crate) struct Writer {
+    /// The hash over all rows that the sender had stored, if any.
     digest: Option<bytes::Bytes>,
     vote: Vote,
     meta: SnapshotMeta,
     db: StateDb,
     /// Removes the directory when the transfer fails.
     dir: SnapshotData,
-    tally: Tally,
+    row_checksum: RowChecksum,
 }
 
 /// The content of a snapshot's header.
-pub(crate) struct Opening {
+pub(crate) struct DecodedHeader {
     vote: Vote,
     meta: SnapshotMeta,
     last: LogId,
@@ -184,8 +186,8 @@ pub(crate) struct Opening {
     digest: Option<bytes::Bytes>,
 }
 
-impl Opening {
-    pub(crate) fn of(header: pb::SnapshotHeader) -> Result<Self, Status> {
+impl DecodedHeader {
+    pub(crate) fn from_pb(header: pb::SnapshotHeader) -> Result<Self, Status> {
         let bad = |error: RecordError| Status::invalid_argument(error.to_string());
         if header.row_format > FORMAT {
             return Err(Status::failed_precondition(format!(
@@ -208,7 +210,7 @@ impl Opening {
     }
 }
 
-/// Whether a row of a snapshot can be decoded. State rows are decoded later, when the whole snapshot is loaded.
+/// Checks that a row of a snapshot can be decoded. Only the fuzz targets use this.
 pub(crate) fn check_row(row: &pb::SnapshotRow) -> Result<(), RecordError> {
     match family_of(row.table)? {
         EVENTS => decode_event(&row.value).map(drop),
@@ -216,7 +218,7 @@ pub(crate) fn check_row(row: &pb::SnapshotRow) -> Result<(), RecordError> {
     }
 }
 
-fn refused(error: impl ToString) -> Status {
+fn internal_error(error: impl ToString) -> Status {
     Status::internal(error.to_string())
 }
 
@@ -226,12 +228,12 @@ impl Writer {
         identity: &Identity,
         header: pb::SnapshotHeader,
     ) -> Result<Self, Status> {
-        let Opening { vote, meta, last, trimmed_upto, digest } = Opening::of(header)?;
+        let DecodedHeader { vote, meta, last, trimmed_upto, digest } = DecodedHeader::from_pb(header)?;
         let path = layout.state().join(format!("incoming-{}", position_name(Some(&last))));
         if path.exists() {
-            std::fs::remove_dir_all(&path).map_err(refused)?;
+            std::fs::remove_dir_all(&path).map_err(internal_error)?;
         }
-        let db = StateDb::open(&path, true).map_err(refused)?;
+        let db = StateDb::open(&path, true).map_err(internal_error)?;
         let dir: SnapshotData = Arc::new(SnapshotDir::temporary(path));
         let write = || -> io::Result<()> {
             let raw = db.db()?;
@@ -244,8 +246,8 @@ impl Writer {
             }
             raw.write(batch).map_err(to_io)
         };
-        write().map_err(refused)?;
-        Ok(Self { digest, vote, meta, db, dir, tally: Tally::default() })
+        write().map_err(internal_error)?;
+        Ok(Self { digest, vote, meta, db, dir, row_checksum: RowChecksum::default() })
     }
 
     async fn chunk(self, chunk: pb::SnapshotChunk) -> Result<Self, Status> {
@@ -261,7 +263,7 @@ impl Writer {
         let db = self.db.db()?;
         let mut batch = WriteBatch::default();
         for row in &chunk.rows {
-            self.tally.add(row);
+            self.row_checksum.add(row);
             match family_of(row.table)? {
                 EVENTS => events::put_event(db, &mut batch, &decode_event(&row.value)?)?,
                 name => batch.put_cf(family(db, name)?, &row.key, &row.value),
@@ -274,10 +276,11 @@ impl Writer {
         blocking(move || self.close(&trailer)).await
     }
 
-    /// Checks that everything arrived, and that the rows are those that the sender had applied (P24).
+    /// Checks that all rows arrived, and that they match the sender's digest, so that a damaged state does not spread (rule P24 in
+    /// docs/protocol.md).
     pub(crate) fn close(self, trailer: &pb::SnapshotTrailer) -> io::Result<Received> {
         let wrong = |what: &str| io::Error::new(io::ErrorKind::InvalidData, what.to_string());
-        if self.tally.trailer() != *trailer {
+        if self.row_checksum.trailer() != *trailer {
             return Err(wrong("the snapshot's checksum does not match"));
         }
         if let Some(digest) = &self.digest
@@ -294,5 +297,5 @@ impl Writer {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, Status> {
-    tokio::task::spawn_blocking(work).await.map_err(refused)?.map_err(refused)
+    tokio::task::spawn_blocking(work).await.map_err(internal_error)?.map_err(internal_error)
 }

@@ -1,4 +1,6 @@
-//! Replicated state: in memory for reads, in RocksDB for restarts, one write batch per applied batch.
+//! Holds the replicated state twice: in memory for reads (the [`Image`]), and in a RocksDB database for restarts.
+//!
+//! Installing a snapshot creates a new database in a directory `db-N`. The pointer file `ACTIVE` names the database in use.
 
 mod apply;
 mod rebuild;
@@ -24,24 +26,26 @@ use crate::state::replies::Replies;
 use crate::state::snapshot::{SnapshotDir, newest_snapshot};
 use crate::types::{LogId, SnapshotMeta, StoredMembership};
 
-/// Applied batches a slow watcher may be behind before it has to start from a full read. One batch is
-/// usually one proposal, so this is a second of a busy cluster.
+/// How many applied batches a subscriber may lag before it has to read the whole state again. A batch is usually one proposal, so this is
+/// about a second in a busy cluster.
 const CHANGES_MAX: usize = 4096;
 
-/// What one applied batch touched.
+/// The runners, hosts and sessions that one batch of applied entries changed, and its events.
 #[derive(Debug, Clone, Default)]
 pub struct AppliedBatch {
-    /// The state is at least at this index when the batch is seen.
+    /// The index of the batch's last entry. The state has reached at least this index when a subscriber gets the batch.
     pub index: u64,
     pub runners: Vec<RunnerId>,
     pub hosts: Vec<HostId>,
     pub sessions: Vec<uuid::Uuid>,
     pub events: Vec<Arc<RecordedEvent>>,
-    /// The state was replaced by a snapshot: ignore the lists and read everything (P16).
+    /// Whether a snapshot replaced the whole state. The lists are then empty, and the subscriber must read the state again (rule P16 in
+    /// docs/protocol.md).
+    // RENAME: state_replaced
     pub jumped: bool,
 }
 
-/// State and the position it belongs to.
+/// The state in memory, with its log position and Raft membership.
 #[derive(Default)]
 pub(crate) struct Image {
     pub(crate) state: model::State,
@@ -49,16 +53,16 @@ pub(crate) struct Image {
     pub(crate) membership: StoredMembership,
 }
 
-/// What applies one entry: [`model::apply`].
+/// The function that applies one entry. It is [`model::apply`] except in tests.
 pub(crate) type Apply = fn(&mut model::State, &mut Changes, LogPosition, &model::Entry) -> model::Outcome;
 
-/// Cheap to clone; the state machine, the handle and the network share one.
+/// A handle to the state, shared by openraft, the node's callers and the raft port. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct StateStore {
     inner: Arc<Inner>,
 }
 
-/// Does not keep the database open.
+/// A handle to the state that does not keep the database open.
 #[derive(Clone)]
 pub(crate) struct WeakStateStore {
     inner: Weak<Inner>,
@@ -81,9 +85,9 @@ struct Inner {
     changes: broadcast::Sender<Arc<AppliedBatch>>,
     replies: Replies,
     digests: Digests,
-    /// Why the rows differ from what was applied (P24); none if no damage is known.
+    /// Describes how the stored rows differ from what was applied, if such damage is known (rule P24).
     damage: Mutex<Option<String>>,
-    /// Held while changing image and database: by apply, install and rebuild.
+    /// Held while the image and the database are changed: when entries are applied, a snapshot is installed, or the state is rebuilt.
     writing: tokio::sync::Mutex<()>,
     counters: Arc<Counters>,
     fatal: Fatal,
@@ -91,7 +95,7 @@ struct Inner {
     closed: watch::Sender<()>,
 }
 
-/// Creates an empty state database and points to it.
+/// Creates an empty state database, and writes the pointer file.
 pub(crate) fn create(layout: &Layout, identity: &Identity) -> Result<(), OpenError> {
     create_numbered(layout, identity, 1)
 }
@@ -113,8 +117,8 @@ fn create_numbered(layout: &Layout, identity: &Identity, number: u64) -> Result<
     write().map_err(OpenError::io(&path))
 }
 
-/// Creates an empty database under an unused name and points to it, regardless of what else is stored there.
-pub(crate) fn create_beside(layout: &Layout, identity: &Identity) -> Result<(), OpenError> {
+/// Creates an empty database under an unused name, and points the pointer file to it. Existing databases are left in place.
+pub(crate) fn create_replacement(layout: &Layout, identity: &Identity) -> Result<(), OpenError> {
     let free = (1..).find(|number| !layout.state().join(database_name(*number)).exists());
     create_numbered(layout, identity, free.unwrap_or(1))
 }
@@ -128,7 +132,7 @@ fn database_number(path: &Path) -> Option<u64> {
     path.file_name()?.to_str()?.strip_prefix("db-")?.parse().ok()
 }
 
-/// The directory that the pointer names.
+/// The directory of the database in use, according to the pointer file.
 pub(crate) fn active_database(layout: &Layout) -> Result<PathBuf, OpenError> {
     let pointer = layout.active();
     let name = match fs::read_to_string(&pointer) {
@@ -194,7 +198,7 @@ impl StateStore {
         WeakStateStore { inner: Arc::downgrade(&self.inner) }
     }
 
-    /// The channel closes when the database is closed.
+    /// Returns a channel that never gets a value, and closes when the database is closed.
     pub(crate) fn closed(&self) -> watch::Receiver<()> {
         self.inner.closed.subscribe()
     }
@@ -239,42 +243,42 @@ impl StateStore {
         self.inner.changes.subscribe()
     }
 
-    /// Answers of applied entries, for local callers that wait for an entry that the leader wrote.
+    /// The replies of applied entries, for callers on this node that forwarded a proposal to the leader.
     pub(crate) fn replies(&self) -> &Replies {
         &self.inner.replies
     }
 
-    /// Digests of the last positions that every node records (P24).
+    /// Hashes of the state at recent indexes, for comparison with other nodes.
     pub(crate) fn digests(&self) -> &Digests {
         &self.inner.digests
     }
 
-    fn damage_cell(&self) -> MutexGuard<'_, Option<String>> {
+    fn lock_damage(&self) -> MutexGuard<'_, Option<String>> {
         self.inner.damage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Why the stored rows differ from what was applied.
+    /// Describes how the stored rows differ from what was applied, if such damage is known.
     pub(crate) fn damage(&self) -> Option<String> {
-        self.damage_cell().clone()
+        self.lock_damage().clone()
     }
 
     pub(crate) fn report_damage(&self, damage: String) {
         tracing::error!(%damage, "the stored state is not what was applied");
-        self.damage_cell().get_or_insert(damage);
+        self.lock_damage().get_or_insert(damage);
     }
 
-    /// Locks image and database against changes. For threads that may block.
-    pub(crate) fn writing(&self) -> tokio::sync::MutexGuard<'_, ()> {
+    /// Keeps others from changing the image and the database. It blocks the thread, so async code must not call it.
+    pub(crate) fn lock_for_writing(&self) -> tokio::sync::MutexGuard<'_, ()> {
         self.inner.writing.blocking_lock()
     }
 
-    /// Puts a loaded database in place of the one in use. The pointer on disk was switched before; the caller holds
-    /// [`Self::writing`].
+    /// Replaces the database and the image in use. The caller has already rewritten the pointer file, and holds the guard from
+    /// [`Self::lock_for_writing`].
     pub(crate) fn switch(&self, db: StateDb, image: Image) {
         let index = applied_index(image.applied.as_ref());
         self.inner.digests.clear();
-        *self.damage_cell() = None;
-        // Freeing a large state takes a second, which readers need not wait for.
+        *self.lock_damage() = None;
+        // The old image is dropped after the locks are released, because freeing a large state takes a second.
         let _replaced = {
             let mut current = self.image_mut();
             let mut active = self.inner.db.write().unwrap_or_else(PoisonError::into_inner);
@@ -299,7 +303,7 @@ impl StateStore {
 }
 
 /// The applied index of an image: 0 while there is none.
-pub(crate) fn applied_of(image: &Image) -> u64 {
+pub(crate) fn applied_index_of(image: &Image) -> u64 {
     applied_index(image.applied.as_ref())
 }
 

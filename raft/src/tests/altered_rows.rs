@@ -1,4 +1,6 @@
-//! Tests: state that was changed behind the program's back is found and rebuilt (P24), backups and their restore (P1).
+//! Tests that a node detects altered rows and rebuilds its state from a peer (rule P24 in docs/protocol.md). Also tests backups, restores
+//! and the recovery from a lost quorum. Each restore or recovery raises the incarnation, the number that tells the new cluster from the
+//! old (rule P1).
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -17,9 +19,9 @@ use crate::error::{BackupError, OpenError};
 use crate::fault::{AlteredDigest, alter_rows};
 use crate::open::{OpenParams, open};
 use crate::tests::conformance::identity;
-use crate::tests::three_nodes::{Node, agree, cluster, project, propose};
+use crate::tests::three_nodes::{Node, assert_same_state, cluster, project, propose};
 
-fn set(ids: &[u64]) -> BTreeSet<NodeId> {
+fn node_set(ids: &[u64]) -> BTreeSet<NodeId> {
     ids.iter().copied().map(NodeId).collect()
 }
 
@@ -27,49 +29,49 @@ fn set(ids: &[u64]) -> BTreeSet<NodeId> {
 async fn p24_altered_rows_are_found_and_the_state_is_rebuilt_from_a_peer() {
     let mut nodes = cluster().await;
     let last = propose(nodes[&1].handle(), 10..80).await;
-    agree(&nodes[&1], &nodes[&2], last).await;
-    agree(&nodes[&1], &nodes[&3], last).await;
-    let sound = nodes[&2].handle().compare_digests().await;
-    assert_eq!((sound.agree, sound.differ, sound.disputed), (set(&[1, 2, 3]), set(&[]), false));
+    assert_same_state(&nodes[&1], &nodes[&2], last).await;
+    assert_same_state(&nodes[&1], &nodes[&3], last).await;
+    let report = nodes[&2].handle().compare_digests().await;
+    assert_eq!((report.agree, report.differ, report.disputed), (node_set(&[1, 2, 3]), node_set(&[]), false));
     assert_eq!(nodes[&3].handle().scrub().await.unwrap(), None);
 
     nodes.get_mut(&3).unwrap().stop().await;
     alter_rows(nodes[&3].data_dir(), AlteredDigest::Kept).unwrap();
     propose(nodes[&1].handle(), 80..120).await;
     nodes.get_mut(&3).unwrap().restart().await;
-    // The node detects it alone, from what was written with the rows.
+    // The node detects the damage by itself, because the rows do not match their stored digest (hash).
     assert!(nodes[&3].handle().state_damage().is_some_and(|damage| damage.contains("digest")));
-    // And by the majority, on every node.
+    // Every node also detects it by comparing digests with the majority.
     let last = propose(nodes[&1].handle(), 120..160).await;
     for id in 1..=3 {
-        crate::tests::three_nodes::reaches(&nodes[&id], last).await;
+        crate::tests::three_nodes::wait_until_applied(&nodes[&id], last).await;
     }
     for id in 1..=3 {
         let found = nodes[&id].handle().compare_digests().await;
         assert!(found.index > 0);
-        assert_eq!((found.agree, found.differ), (set(&[1, 2]), set(&[3])), "asked of node {id}");
+        assert_eq!((found.agree, found.differ), (node_set(&[1, 2]), node_set(&[3])), "asked of node {id}");
     }
 
     let unknown = nodes[&3].handle().rebuild_state_from(NodeId(9)).await.unwrap_err();
     assert!(unknown.to_string().contains("node 9"), "{unknown}");
     let mut changes = nodes[&3].handle().changes();
     nodes[&3].handle().rebuild_state_from(NodeId(2)).await.unwrap();
-    assert!(changes.recv().await.unwrap().jumped, "watchers read everything again (P16)");
+    assert!(changes.recv().await.unwrap().jumped, "subscribers are told to read the whole state again");
     assert_eq!(nodes[&3].handle().state_damage(), None);
     assert_eq!(nodes[&3].handle().scrub().await.unwrap(), None);
     let last = propose(nodes[&3].handle(), 160..200).await;
-    agree(&nodes[&1], &nodes[&3], last).await;
-    assert_eq!(nodes[&1].handle().compare_digests().await.differ, set(&[]));
+    assert_same_state(&nodes[&1], &nodes[&3], last).await;
+    assert_eq!(nodes[&1].handle().compare_digests().await.differ, node_set(&[]));
 
-    // The change persists across a restart.
+    // The repair persists across a restart.
     nodes.get_mut(&3).unwrap().stop().await;
     nodes.get_mut(&3).unwrap().restart().await;
     assert_eq!(nodes[&3].handle().state_damage(), None);
-    agree(&nodes[&1], &nodes[&3], last).await;
+    assert_same_state(&nodes[&1], &nodes[&3], last).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p24_a_state_is_rebuilt_while_entries_go_on() {
+async fn p24_a_state_is_rebuilt_while_entries_are_being_written() {
     let nodes = cluster().await;
     let writer = {
         let handle = nodes[&1].handle().clone();
@@ -79,7 +81,7 @@ async fn p24_a_state_is_rebuilt_while_entries_go_on() {
         nodes[&2].handle().rebuild_state_from(NodeId(3)).await.unwrap();
     }
     let last = writer.await.unwrap();
-    agree(&nodes[&1], &nodes[&2], last).await;
+    assert_same_state(&nodes[&1], &nodes[&2], last).await;
     assert_eq!(nodes[&2].handle().scrub().await.unwrap(), None);
 }
 
@@ -87,7 +89,7 @@ async fn p24_a_state_is_rebuilt_while_entries_go_on() {
 async fn p19_a_lost_quorum_is_recovered_from_one_node_under_a_raised_incarnation() {
     let mut nodes = cluster().await;
     let last = propose(nodes[&1].handle(), 10..60).await;
-    crate::tests::three_nodes::reaches(&nodes[&2], last).await;
+    crate::tests::three_nodes::wait_until_applied(&nodes[&2], last).await;
     for id in 1..=3 {
         nodes.get_mut(&id).unwrap().stop().await;
     }
@@ -110,11 +112,11 @@ async fn p19_a_lost_quorum_is_recovered_from_one_node_under_a_raised_incarnation
     assert_eq!(alone.membership().voters().collect::<Vec<_>>(), [NodeId(2)]);
     assert_eq!(alone.read(|state| state.projects().len()), 60);
     propose(alone, 60..65).await;
-    // It grows again, from a snapshot: the log begins after the recovered state.
+    // A new node can join. It gets a snapshot, because the log begins after the recovered state.
     let fresh = Node::start(4).await;
     alone.add_learner(&alone.membership(), NodeId(4), fresh.address.to_string()).await.unwrap();
     let last = propose(alone, 65..70).await;
-    agree(&nodes[&2], &fresh, last).await;
+    assert_same_state(&nodes[&2], &fresh, last).await;
 }
 
 fn params(node: u64) -> RestoreParams {

@@ -1,4 +1,5 @@
-//! Tests: proposals and reads through nodes that do not lead.
+//! Tests proposals and reads through any node of a three-node cluster, in which node 1 is the first leader. A test name that starts with
+//! `p4_` refers to rule P4 in docs/protocol.md, and so on.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,15 +12,15 @@ use uuid::Uuid;
 
 use crate::client::handle::Handle;
 use crate::error::{ProposeError, ReadError};
-use crate::tests::three_nodes::{Node, TIMEOUT, agree, cluster, entry, project, propose};
+use crate::tests::three_nodes::{Node, TIMEOUT, assert_same_state, cluster, entry, project, propose};
 
-fn knows(handle: &Handle, n: usize) -> bool {
+fn has_project(handle: &Handle, n: usize) -> bool {
     let name: model::ProjectName = format!("p{n}").parse().unwrap();
     handle.read(|state| state.project(&name).is_some())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_node_takes_proposals_and_has_applied_what_it_acknowledges() {
+async fn every_node_accepts_proposals_and_has_applied_what_it_acknowledges() {
     let nodes = cluster().await;
     let mut writers = Vec::new();
     for id in 1..=3_u64 {
@@ -29,22 +30,22 @@ async fn every_node_takes_proposals_and_has_applied_what_it_acknowledges() {
                 let number = 1000 * usize::try_from(id).unwrap() + n;
                 let applied = handle.propose(project(number)).await.unwrap();
                 assert_eq!(applied.reply.rejected(), None);
-                assert!(knows(&handle, number), "node {id} reads what it just wrote");
+                assert!(has_project(&handle, number), "node {id} reads what it just wrote");
             }
         }));
     }
     for writer in writers {
         writer.await.unwrap();
     }
-    // Many at once: they share frames and log entries' syncs.
+    // Concurrent proposals share network messages and syncs of the log.
     let follower = nodes[&2].handle();
     let many = futures::future::join_all((5000..5600).map(|n| follower.propose(project(n)))).await;
     assert!(many.iter().all(|applied| applied.as_ref().is_ok_and(|a| a.reply.rejected().is_none())));
     let last = many.iter().map(|applied| applied.as_ref().unwrap().index).max().unwrap();
-    agree(&nodes[&1], &nodes[&2], last).await;
-    agree(&nodes[&1], &nodes[&3], last).await;
+    assert_same_state(&nodes[&1], &nodes[&2], last).await;
+    assert_same_state(&nodes[&1], &nodes[&3], last).await;
 
-    // A refusal is an answer here too, and says the same as on the leader.
+    // A follower returns the same refusal as the leader.
     let refused = follower.propose(project(5000)).await.unwrap().reply;
     let here = nodes[&1].handle().propose(project(5000)).await.unwrap().reply;
     assert!(refused.rejected().is_some());
@@ -55,69 +56,69 @@ async fn every_node_takes_proposals_and_has_applied_what_it_acknowledges() {
 async fn proposals_that_wait_share_entries_and_each_gets_its_own_answer() {
     let nodes = cluster().await;
     let leader = nodes[&1].handle();
-    // Every project twice: one of the two is refused, though they may be in one entry.
+    // Each project is proposed twice. One of the two must be refused, even if both are in the same log entry.
     let proposals = (0..1200).map(|n| leader.propose(project(7000 + n / 2)));
     let answers = futures::future::join_all(proposals).await;
     let answers: Vec<_> = answers.into_iter().map(Result::unwrap).collect();
     for (n, pair) in answers.chunks(2).enumerate() {
         let refused = pair.iter().filter(|answer| answer.reply.rejected().is_some()).count();
         assert_eq!(refused, 1, "project {n}: {pair:?}");
-        assert!(knows(leader, 7000 + n));
+        assert!(has_project(leader, 7000 + n));
     }
     let entries: std::collections::BTreeSet<u64> = answers.iter().map(|answer| answer.index).collect();
     assert!(entries.len() < answers.len() / 4, "{} proposals in {} entries", answers.len(), entries.len());
-    agree(&nodes[&1], &nodes[&2], *entries.last().unwrap()).await;
+    assert_same_state(&nodes[&1], &nodes[&2], *entries.last().unwrap()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p7_an_entry_of_one_term_is_never_forwarded() {
+async fn p7_a_term_bound_entry_is_never_forwarded() {
     let nodes = cluster().await;
     let term = nodes[&1].handle().metrics().term;
-    let mut pinned = project(77);
-    pinned.term = Some(term);
-    // It may have applied the leader's entries before it has recorded who the leader is.
+    let mut term_bound = project(77);
+    term_bound.term = Some(term);
+    // Node 2 may have applied the leader's entries before it has published who the leader is.
     let mut leadership = nodes[&2].handle().leadership();
-    let knows = leadership.wait_for(|now| now.leader.is_some());
-    tokio::time::timeout(TIMEOUT, knows).await.expect("a leader is known").unwrap();
-    let refused = nodes[&2].handle().propose(pinned.clone()).await.unwrap_err();
+    let leader_known = leadership.wait_for(|now| now.leader.is_some());
+    tokio::time::timeout(TIMEOUT, leader_known).await.expect("a leader is known").unwrap();
+    let refused = nodes[&2].handle().propose(term_bound.clone()).await.unwrap_err();
     assert_eq!(refused, ProposeError::NotLeader { leader: Some(NodeId(1)) });
-    assert!(nodes[&1].handle().propose(pinned).await.unwrap().reply.rejected().is_none());
+    assert!(nodes[&1].handle().propose(term_bound).await.unwrap().reply.rejected().is_none());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_the_leader_decides_for_the_cluster() {
+async fn only_the_leader_may_propose_system_entries() {
     let nodes = cluster().await;
     let decided = model::Entry { actor: model::Actor::System, ..project(78) };
     let refused = nodes[&2].handle().propose(decided.clone()).await.unwrap_err();
     assert!(matches!(refused, ProposeError::Refused(_)), "{refused}");
-    assert!(!knows(nodes[&1].handle(), 78));
+    assert!(!has_project(nodes[&1].handle(), 78));
     assert!(nodes[&1].handle().propose(decided).await.unwrap().reply.rejected().is_none());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p4_the_leader_stamps_what_others_bring() {
+async fn p4_the_leader_stamps_forwarded_entries() {
     let nodes = cluster().await;
     nodes[&1].handle().set_stamp(Arc::new(|| model::Millis(777_000)));
-    let mut late = project(901);
-    late.at = model::Millis(999_999_999);
-    nodes[&3].handle().propose(late).await.unwrap();
+    let mut future_entry = project(901);
+    future_entry.at = model::Millis(999_999_999);
+    nodes[&3].handle().propose(future_entry).await.unwrap();
     assert_eq!(nodes[&3].handle().read(model::State::now), model::Millis(777_000));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p4_the_leader_stamps_the_parts_of_what_others_bring() {
+async fn p4_the_leader_stamps_the_parts_of_a_forwarded_batch() {
     let nodes = cluster().await;
     nodes[&1].handle().set_stamp(Arc::new(|| model::Millis(777_000)));
     let mut part = project(905);
     part.at = model::Millis(999_999_999);
     let batch = entry(model::Actor::System, model::Command::Batch(vec![part]));
     nodes[&3].handle().propose(batch).await.unwrap();
-    assert!(knows(nodes[&3].handle(), 905));
+    assert!(has_project(nodes[&3].handle(), 905));
     assert_eq!(nodes[&3].handle().read(model::State::now), model::Millis(777_000));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p4_what_a_loop_of_the_leader_decided_keeps_its_time_and_pairs_are_stamped() {
+async fn p4_term_bound_entries_keep_their_time_and_speculative_pairs_are_stamped() {
     let nodes = cluster().await;
     let leader = nodes[&1].handle();
     leader.set_stamp(Arc::new(|| model::Millis(777_000)));
@@ -136,11 +137,11 @@ async fn p4_what_a_loop_of_the_leader_decided_keeps_its_time_and_pairs_are_stamp
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p4_what_has_waited_for_a_leader_gets_its_time() {
+async fn p4_a_proposal_that_waited_for_an_election_gets_the_new_leaders_time() {
     let mut nodes = cluster().await;
     for id in [2, 3] {
         let leadership = nodes[&id].handle().leadership();
-        // By the time that it leads a node knows whether its clock is right.
+        // Simulates a clock that is wrong at first, and is corrected by the time the node leads.
         let stamp = move || model::Millis(if leadership.borrow().me { 777_000 } else { 999_999_999 });
         nodes[&id].handle().set_stamp(Arc::new(stamp));
     }
@@ -148,10 +149,10 @@ async fn p4_what_has_waited_for_a_leader_gets_its_time() {
     let waiting = [2_u64, 3].map(|id| {
         let handle = nodes[&id].handle().clone();
         async move {
-            let wish = project(910 + usize::try_from(id).unwrap());
-            while let Err(error) = handle.propose(wish.clone()).await {
-                let passes = matches!(error, ProposeError::Unknown(_) | ProposeError::NotLeader { .. });
-                assert!(passes, "{error}");
+            let proposal = project(910 + usize::try_from(id).unwrap());
+            while let Err(error) = handle.propose(proposal.clone()).await {
+                let is_retryable = matches!(error, ProposeError::Unknown(_) | ProposeError::NotLeader { .. });
+                assert!(is_retryable, "{error}");
             }
         }
     });
@@ -167,29 +168,29 @@ async fn reads_through_any_node_see_every_write_that_came_before() {
         let (writer, reader) = (&nodes[&(n as u64 % 3 + 1)], &nodes[&((n as u64 + 1) % 3 + 1)]);
         writer.handle().propose(project(2000 + n)).await.unwrap();
         reader.handle().linearize().await.unwrap();
-        assert!(knows(reader.handle(), 2000 + n), "round {n}");
+        assert!(has_project(reader.handle(), 2000 + n), "round {n}");
     }
     let reader = nodes[&3].handle();
     let index = propose(nodes[&1].handle(), 3000..3001).await;
     let reads = futures::future::join_all((0..200).map(|_| reader.linearize())).await;
     assert!(reads.iter().all(|read| *read.as_ref().unwrap() >= index));
-    assert!(knows(reader, 3000));
+    assert!(has_project(reader, 3000));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p5_only_the_leader_has_its_lead_confirmed() {
+async fn p5_only_the_leader_can_confirm_its_leadership() {
     let nodes = cluster().await;
     let index = propose(nodes[&1].handle(), 3100..3101).await;
     assert!(nodes[&1].handle().confirm_lead().await.unwrap() >= index);
     let follower = nodes[&2].handle();
     follower.linearize().await.unwrap();
-    // Another leader's round does not count.
+    // The read succeeded through node 1, but that does not make this node the leader.
     let refused = follower.confirm_lead().await.unwrap_err();
     assert!(matches!(refused, ReadError::NotLeader { leader: Some(NodeId(1)) }), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p17_a_node_knows_how_fresh_it_is() {
+async fn p17_a_node_without_a_quorum_stops_being_fresh() {
     let mut nodes = cluster().await;
     let fresh = |handle: Handle| async move {
         while !handle.is_fresh() {
@@ -215,17 +216,23 @@ async fn p17_a_node_knows_how_fresh_it_is() {
     assert!(!matches!(lost, ProposeError::Stopped(_)), "{lost}");
 }
 
-/// Writes through one node until told to stop, each project under one request id, and remembers what was acknowledged.
-async fn write_on(handle: Handle, first: usize, stop: Arc<AtomicBool>, done: Arc<AtomicUsize>) -> Vec<usize> {
+/// Creates projects through one node until `stop` is set, and retries each with the same request id. Returns the numbers of the
+/// acknowledged projects.
+async fn write_until_stopped(
+    handle: Handle,
+    first: usize,
+    stop: Arc<AtomicBool>,
+    done: Arc<AtomicUsize>,
+) -> Vec<usize> {
     let mut acknowledged = Vec::new();
     let mut n = first;
     while !stop.load(Ordering::SeqCst) {
-        let mut wish = project(n);
-        wish.request_id = Some(Uuid::from_u128(0x4000_0000_8000_0000_0000_0000 + n as u128));
+        let mut proposal = project(n);
+        proposal.request_id = Some(Uuid::from_u128(0x4000_0000_8000_0000_0000_0000 + n as u128));
         loop {
-            match handle.propose(wish.clone()).await {
+            match handle.propose(proposal.clone()).await {
                 Ok(applied) => {
-                    // Applied twice, it would be refused: the name is taken.
+                    // If the proposal were applied twice, it would be refused because the name is taken.
                     assert_eq!(applied.reply.rejected(), None, "project {n}");
                     break;
                 }
@@ -240,7 +247,7 @@ async fn write_on(handle: Handle, first: usize, stop: Arc<AtomicBool>, done: Arc
     acknowledged
 }
 
-async fn more_than(done: &AtomicUsize, count: usize) {
+async fn wait_for_writes(done: &AtomicUsize, count: usize) {
     let waited = async {
         while done.load(Ordering::SeqCst) < count {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -250,21 +257,21 @@ async fn more_than(done: &AtomicUsize, count: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_killed_under_writes_loses_and_doubles_nothing() {
+async fn killing_the_leader_during_writes_loses_and_duplicates_nothing() {
     let mut nodes: BTreeMap<u64, Node> = cluster().await;
     let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
     let mut writers = Vec::new();
     for id in [2_u64, 3] {
-        for lane in 0..8 {
-            let first = usize::try_from(id).unwrap() * 1_000_000 + lane * 10_000;
+        for writer_number in 0..8 {
+            let first = usize::try_from(id).unwrap() * 1_000_000 + writer_number * 10_000;
             let handle = nodes[&id].handle().clone();
-            writers.push(tokio::spawn(write_on(handle, first, stop.clone(), done.clone())));
+            writers.push(tokio::spawn(write_until_stopped(handle, first, stop.clone(), done.clone())));
         }
     }
-    more_than(&done, 200).await;
+    wait_for_writes(&done, 200).await;
     nodes.get_mut(&1).unwrap().stop().await;
     let at_kill = done.load(Ordering::SeqCst);
-    more_than(&done, at_kill + 200).await;
+    wait_for_writes(&done, at_kill + 200).await;
     stop.store(true, Ordering::SeqCst);
     let mut acknowledged = Vec::new();
     for writer in writers {
@@ -273,22 +280,22 @@ async fn a_leader_killed_under_writes_loses_and_doubles_nothing() {
     nodes.get_mut(&1).unwrap().restart().await;
 
     let index = nodes[&2].handle().linearize().await.unwrap();
-    agree(&nodes[&2], &nodes[&3], index).await;
-    agree(&nodes[&2], &nodes[&1], index).await;
+    assert_same_state(&nodes[&2], &nodes[&3], index).await;
+    assert_same_state(&nodes[&2], &nodes[&1], index).await;
     let reader = nodes[&2].handle();
     for n in &acknowledged {
-        assert!(knows(reader, *n), "project {n} was acknowledged");
+        assert!(has_project(reader, *n), "project {n} was acknowledged");
     }
-    // Ten from the cluster's start, and each of these once.
+    // The test cluster starts with ten projects.
     assert_eq!(reader.read(|state| state.projects().len()), 10 + acknowledged.len());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_leader_a_proposal_says_so_within_its_bound() {
+async fn without_a_leader_a_proposal_fails_after_the_leader_timeout() {
     let alone = Node::start(2).await;
     let began = std::time::Instant::now();
-    let wish = entry(model::Actor::System, model::Command::Batch(Vec::new()));
-    let refused = alone.handle().propose(wish).await.unwrap_err();
+    let proposal = entry(model::Actor::System, model::Command::Batch(Vec::new()));
+    let refused = alone.handle().propose(proposal).await.unwrap_err();
     assert_eq!(refused, ProposeError::NotLeader { leader: None });
     assert!(began.elapsed() >= crate::client::propose::LEADER_TIMEOUT);
 }

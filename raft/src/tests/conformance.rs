@@ -1,4 +1,4 @@
-//! openraft's own storage suite against the real stores.
+//! Runs openraft's own storage test suite against this crate's log store and state machine.
 
 use std::sync::Arc;
 

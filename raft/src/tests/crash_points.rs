@@ -1,8 +1,8 @@
-//! Crash tests for P19: a child process dies at each place where the storage writes, syncs or renames. Everything that it acknowledged
-//! before must be there when the directory is reopened.
+//! Crash tests: a child process aborts at each point where the storage writes, syncs or renames. Everything that it acknowledged before
+//! must be there when the directory is reopened (rule P19 in docs/protocol.md).
 //!
-//! The child is this test binary, told by its environment to run one of the scripts below. It writes a line to its
-//! journal after each acknowledgement; the parent reads the journal and checks the directory against it.
+//! The child is this test binary. Environment variables tell it which script below to run and at which point to abort. It appends a line
+//! to a journal file after each acknowledgement, and the parent checks the directory against that journal.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -28,13 +28,13 @@ use crate::open::{OpenParams, Stores, open, open_stores};
 use crate::state::db::Identity;
 use crate::state::machine::StateMachine;
 use crate::tests::conformance::identity;
-use crate::tests::reopen::{blanks, history};
+use crate::tests::reopen::{blanks, sample_log};
 use crate::types::{LogEntry, Member, Membership, Vote, log_id};
 
 const DIR: &str = "STRATAVORE_CRASH_DIR";
 const POINT: &str = "STRATAVORE_CRASH_POINT";
 
-/// Far more than any script reaches: the loop below must end by itself.
+/// Far more crash points than any script has. A test that gets this far fails.
 const POINTS_MAX: u64 = 400;
 
 struct Script {
@@ -83,29 +83,29 @@ impl Script {
         let mut machine = StateMachine::new(stores.state.clone());
         for (from, upto) in [(0, 6), (7, 12)] {
             let last = format!("applied {upto}");
-            apply(&mut machine, history(upto).split_off(from)).await;
+            apply(&mut machine, sample_log(upto).split_off(from)).await;
             self.acknowledged(&last);
             machine.build_snapshot().await.unwrap();
             self.acknowledged(&format!("snapshot {upto}"));
         }
     }
 
-    /// One of three voters continues alone.
+    /// Recovers from a lost quorum: one of three voters continues alone.
     async fn recover(&mut self) {
         recover_lost_quorum(self.layout.root(), recovery()).await.unwrap();
     }
 
     async fn install(&mut self) {
-        let giver = open_stores(&Layout::new(&self.layout.root().join("giver")), identity()).unwrap();
-        let given = StateMachine::new(giver.state).get_current_snapshot().await.unwrap().unwrap();
+        let source_node = open_stores(&Layout::new(&self.layout.root().join("source")), identity()).unwrap();
+        let offered = StateMachine::new(source_node.state).get_current_snapshot().await.unwrap().unwrap();
         let stores = self.open();
         let mut machine = StateMachine::new(stores.state.clone());
-        apply(&mut machine, history(5)).await;
+        apply(&mut machine, sample_log(5)).await;
         self.acknowledged("applied 5");
-        machine.install_snapshot(&given.meta, given.snapshot).await.unwrap();
+        machine.install_snapshot(&offered.meta, offered.snapshot).await.unwrap();
         self.acknowledged("applied 12");
         self.acknowledged("snapshot 12");
-        apply(&mut machine, history(14).split_off(13)).await;
+        apply(&mut machine, sample_log(14).split_off(13)).await;
         self.acknowledged("applied 14");
     }
 }
@@ -119,7 +119,7 @@ async fn apply(machine: &mut StateMachine, entries: Vec<LogEntry>) {
     machine.apply(stream::iter(entries.into_iter().map(|entry| Ok((entry, None))))).await.unwrap();
 }
 
-/// The child's side of the tests below; does nothing when run on its own.
+/// The child process of the tests below. It is not a test by itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "run as a child process by the crash point tests"]
 async fn child() {
@@ -143,7 +143,7 @@ fn owned((kind, point): (&str, &str)) -> (String, String) {
     (kind.to_string(), point.to_string())
 }
 
-/// Runs the child until it dies or is done; its journal, one line each.
+/// Runs the child until it aborts or finishes, and returns the lines of its journal.
 fn run_child(dir: &Path, kind: &str, point: u64) -> Vec<String> {
     let output = Command::new(std::env::current_exe().unwrap())
         .args(["tests::crash_points::child", "--exact", "--ignored", "--nocapture", "--test-threads=1"])
@@ -154,13 +154,13 @@ fn run_child(dir: &Path, kind: &str, point: u64) -> Vec<String> {
     let journal = fs::read_to_string(dir.join("journal")).unwrap_or_default();
     let journal: Vec<String> = journal.lines().map(str::to_string).collect();
     let ended = journal.last().is_some_and(|line| line == "end");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.success(), ended, "{kind} {point}: {said}");
-    assert!(!said.contains("panicked"), "{kind} {point}: {said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.success(), ended, "{kind} {point}: {stderr}");
+    assert!(!stderr.contains("panicked"), "{kind} {point}: {stderr}");
     journal
 }
 
-/// What the journal says must be there, newest last.
+/// The numbers in each journal line that starts with the word `what`, oldest line first.
 fn numbers<'a>(journal: &'a [String], what: &str) -> Vec<Vec<u64>> {
     let lines = journal.iter().filter_map(|line: &'a String| line.strip_prefix(what)?.strip_prefix(' '));
     lines.map(|rest| rest.split(' ').map(|n| n.parse().unwrap()).collect()).collect()
@@ -170,7 +170,8 @@ fn newest(journal: &[String], what: &str) -> Option<Vec<u64>> {
     numbers(journal, what).pop()
 }
 
-/// Dies at point 1, 2, 3 ... until the script gets through; checks the directory after each death.
+/// Runs the script with a crash at point 1, 2, 3 and so on, until it finishes, and checks the directory after each run. Returns the first
+/// point that the script did not reach.
 async fn at_every_point(
     kind: &str,
     prepare: impl Fn(&Layout),
@@ -196,26 +197,26 @@ async fn check_log(stores: &Stores, journal: &[String]) {
     let mut log = stores.log.clone();
     let state = log.get_log_state().await.unwrap();
     let vote = log.read_vote().await.unwrap().map_or(0, |vote| vote.leader_id.term);
-    if let Some(given) = newest(journal, "vote") {
-        assert!(vote >= given[0], "voted in term {given:?}, found {vote}: {journal:?}");
+    if let Some(expected) = newest(journal, "vote") {
+        assert!(vote >= expected[0], "voted in term {expected:?}, found {vote}: {journal:?}");
     }
     let last = state.last_log_id;
     let needed = newest(journal, "last").map(|at| log_id(at[0], at[1]));
-    let cutting = journal.last().is_some_and(|line| line.starts_with("truncating"));
-    let cut = newest(journal, "truncating").map(|at| log_id(at[0], at[1])).filter(|_| cutting);
+    let is_truncating = journal.last().is_some_and(|line| line.starts_with("truncating"));
+    let truncated_to = newest(journal, "truncating").map(|at| log_id(at[0], at[1])).filter(|_| is_truncating);
     // Between the request for a truncation and its completion, both ends are valid.
-    let needed = if last < needed && cut.is_some() { needed.min(cut) } else { needed };
+    let needed = if last < needed && truncated_to.is_some() { needed.min(truncated_to) } else { needed };
     assert!(last >= needed, "acknowledged {needed:?}, found {last:?}: {journal:?}");
     if let Some(purged) = newest(journal, "purged") {
         assert!(state.last_purged_log_id.next_index() > purged[0], "{journal:?}");
     }
-    let order = newest(journal, "purging").map_or(0, |purging| purging[0] + 1);
+    let purge_limit = newest(journal, "purging").map_or(0, |purging| purging[0] + 1);
     let first = state.last_purged_log_id.next_index();
-    assert!(first <= order, "nothing is purged unasked: {first}, {journal:?}");
-    // What is there can be read, without a hole.
+    assert!(first <= purge_limit, "nothing is purged unasked: {first}, {journal:?}");
+    // The remaining entries are readable and have no gap.
     let entries = log.try_get_log_entries(0..).await.unwrap();
     assert!(entries.iter().map(|entry| entry.log_id.index()).eq(first..last.next_index()), "{journal:?}");
-    // And it goes on.
+    // The log accepts new entries.
     let next = last.next_index();
     log.blocking_append(blanks(9, next..next + 3)).await.unwrap();
 }
@@ -227,8 +228,8 @@ async fn p19_a_death_at_any_point_of_the_log_loses_nothing_acknowledged() {
 }
 
 async fn check_state(stores: &Stores, journal: &[String]) {
-    let image_at = |stores: &Stores| stores.state.image().applied.map_or(0, |id| id.index());
-    let applied = image_at(stores);
+    let applied_index = |stores: &Stores| stores.state.image().applied.map_or(0, |id| id.index());
+    let applied = applied_index(stores);
     // The page cache survives a process's death, so the state's write-ahead log is intact.
     if let Some(acknowledged) = newest(journal, "applied") {
         assert!(applied >= acknowledged[0], "applied {acknowledged:?}, found {applied}: {journal:?}");
@@ -244,20 +245,20 @@ async fn check_state(stores: &Stores, journal: &[String]) {
         assert!(found >= reported[0], "snapshot {reported:?}, found {found}: {journal:?}");
     }
     if found > applied {
-        // Kept, and the pointer not switched yet: the core installs it again when it starts.
+        // The snapshot was stored, but the node had not switched to it yet. openraft installs it again at startup.
         let snapshot = snapshot.unwrap();
         machine.install_snapshot(&snapshot.meta, snapshot.snapshot).await.unwrap();
-        assert_eq!(image_at(stores), found, "{journal:?}");
+        assert_eq!(applied_index(stores), found, "{journal:?}");
     }
-    // Equal histories give equal states, whatever happened on the way.
+    // After applying the same entries, the crashed node must have the same state as one that never crashed.
     let other = tempfile::tempdir().unwrap();
     let layout = Layout::new(other.path());
     create_stores(&layout, &identity()).unwrap();
     let clean = open_stores(&layout, identity()).unwrap();
-    let mut twin = StateMachine::new(clean.state.clone());
-    apply(&mut twin, history(20)).await;
+    let mut reference = StateMachine::new(clean.state.clone());
+    apply(&mut reference, sample_log(20)).await;
     let from = usize::try_from(stores.state.image().applied.next_index()).unwrap();
-    apply(&mut machine, history(20).split_off(from)).await;
+    apply(&mut machine, sample_log(20).split_off(from)).await;
     assert_eq!(stores.state.image().state.digest(), clean.state.image().state.digest(), "{journal:?}");
     machine.build_snapshot().await.unwrap();
 }
@@ -270,29 +271,29 @@ async fn p19_a_death_at_any_point_of_a_snapshot_leaves_the_old_or_the_new_one() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p19_a_death_at_any_point_of_an_install_leaves_the_old_or_the_new_state() {
-    // One source serves every run: its snapshot is only read.
+    // All runs copy the same source node, because they only read its snapshot.
     let source = tempfile::tempdir().unwrap();
-    let giver = Layout::new(source.path());
-    create_stores(&giver, &identity()).unwrap();
+    let source_node = Layout::new(source.path());
+    create_stores(&source_node, &identity()).unwrap();
     {
-        let stores = open_stores(&giver, identity()).unwrap();
+        let stores = open_stores(&source_node, identity()).unwrap();
         let mut machine = StateMachine::new(stores.state.clone());
-        apply(&mut machine, history(12)).await;
+        apply(&mut machine, sample_log(12)).await;
         machine.build_snapshot().await.unwrap();
         stores.log.close().await.unwrap();
     }
-    let lend = |layout: &Layout| copy_tree(source.path(), &layout.root().join("giver"));
-    let points = at_every_point("install", lend, check_state).await;
+    let copy_source = |layout: &Layout| copy_tree(source.path(), &layout.root().join("source"));
+    let points = at_every_point("install", copy_source, check_state).await;
     assert!(points > 8, "only {points} points");
 }
 
-/// The data of one of three voters whose log is ahead of its state.
-async fn of_three_voters(layout: &Layout) {
+/// Creates the directory of one of three voters, with entries in its log that it has not applied yet.
+async fn create_one_of_three_voters(layout: &Layout) {
     create_stores(layout, &identity()).unwrap();
     let stores = open_stores(layout, identity()).unwrap();
     let members: BTreeMap<u64, Member> = [1, 2, 3].map(|id| (id, Member::default())).into();
     let three = Membership::new(vec![[1, 2, 3].into()], members).unwrap();
-    let mut entries = history(12);
+    let mut entries = sample_log(12);
     entries[0] = LogEntry::new_membership(log_id(1, 0), three);
     let mut log = stores.log.clone();
     log.save_vote(&Vote::new_committed(1, 2)).await.unwrap();
@@ -311,10 +312,10 @@ async fn of_three_voters(layout: &Layout) {
 async fn p1_a_forced_recovery_that_died_must_be_repeated_before_the_node_runs() {
     let (mut refused, mut point) = (0, 0);
     while point < POINTS_MAX {
-        // The raised incarnation is committed like any entry, with many points that are alike.
+        // The later crash points belong to an ordinary commit and are all alike, so most of them are skipped.
         point += if refused < 12 { 1 } else { 7 };
         let dir = tempfile::tempdir().unwrap();
-        of_three_voters(&Layout::new(dir.path())).await;
+        create_one_of_three_voters(&Layout::new(dir.path())).await;
         let journal = run_child(dir.path(), "recover", point);
         let run = || {
             let Identity { node_id, cluster_id } = identity();
@@ -328,7 +329,7 @@ async fn p1_a_forced_recovery_that_died_must_be_repeated_before_the_node_runs() 
                     assert!(flags.contains("--lost-quorum"), "{point}: {flags}");
                     refused += 1;
                 }
-                // Before the first change, or after the last.
+                // The crash came before the recovery's first change or after its last.
                 Ok((handle, server)) => {
                     drop(server);
                     let voters = handle.membership().voters().count();
@@ -338,7 +339,7 @@ async fn p1_a_forced_recovery_that_died_must_be_repeated_before_the_node_runs() 
                 }
                 Err(other) => panic!("{point}: {other}"),
             }
-            // Also by the shorter command.
+            // A plain `--accept-loss` must also continue the interrupted recovery.
             let again = recover_accept_loss(dir.path(), recovery()).await;
             match again {
                 Ok(_) => {}

@@ -1,4 +1,4 @@
-//! Tests: planned hand-over of leadership, refusal to lead, and the changes of P21.
+//! Tests planned transfers of leadership, nodes that may not lead, and changes of membership (rule P21 in docs/protocol.md).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 use stratavore_model::NodeId;
 
 use crate::error::{MembershipError, TransferError};
-use crate::tests::three_nodes::{Node, TIMEOUT, agree, cluster, project, propose, reaches};
+use crate::tests::three_nodes::{
+    Node, TIMEOUT, assert_same_state, cluster, project, propose, wait_until_applied,
+};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_is_handed_over_under_writes() {
@@ -37,7 +39,8 @@ async fn leadership_is_handed_over_under_writes() {
         tokio::time::timeout(TIMEOUT, seen).await.expect("every node learns of it").unwrap();
     }
     let mut last = propose(nodes[&1].handle(), 100..140).await;
-    // An election would have needed the three-second lease, so this was not one. A busy machine may delay one hand-over, but not all.
+    // A write that waits less than three seconds shows that no ordinary election took place, since that first waits for the old leader's
+    // lease to expire. A busy machine may delay one transfer, so the test tries several.
     for again in (140..240).step_by(20) {
         if *longest.lock().unwrap() < Duration::from_secs(3) {
             break;
@@ -50,24 +53,24 @@ async fn leadership_is_handed_over_under_writes() {
     }
     stop.store(true, Ordering::SeqCst);
     writer.await.unwrap();
-    reaches(&nodes[&2], last).await;
-    let not_mine = nodes[&1].handle().transfer_leadership(None).await.unwrap_err();
-    assert_eq!(not_mine, TransferError::NotLeader { leader: Some(NodeId(2)) });
+    wait_until_applied(&nodes[&2], last).await;
+    let not_leader = nodes[&1].handle().transfer_leadership(None).await.unwrap_err();
+    assert_eq!(not_leader, TransferError::NotLeader { leader: Some(NodeId(2)) });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p24_a_node_that_may_not_lead_is_handed_nothing_and_does_not_campaign() {
+async fn p24_a_node_that_may_not_lead_gets_no_transfer_and_does_not_campaign() {
     let mut nodes = cluster().await;
     nodes[&2].handle().set_may_lead(false);
     let named = nodes[&1].handle().transfer_leadership(Some(NodeId(2))).await.unwrap_err();
     assert!(matches!(&named, TransferError::Refused(reason) if reason.contains("may not lead")), "{named}");
-    // Refused before anything was handed over: it still leads.
+    // The transfer was refused before it began, so node 1 still leads.
     propose(nodes[&1].handle(), 50..55).await;
     assert_eq!(nodes[&1].handle().transfer_leadership(None).await.unwrap(), NodeId(3));
 
-    // The same in an election: node 1 is the only candidate left, and it needs every committed entry to be one.
+    // Node 2 does not campaign either. So node 1 is the only candidate, and it must have every committed entry to win.
     let last = propose(nodes[&3].handle(), 55..60).await;
-    agree(&nodes[&1], &nodes[&2], last).await;
+    assert_same_state(&nodes[&1], &nodes[&2], last).await;
     nodes.get_mut(&3).unwrap().stop().await;
     let mut leadership = nodes[&2].handle().leadership();
     let elected = leadership.wait_for(|now| now.leader == Some(NodeId(1)));
@@ -75,8 +78,8 @@ async fn p24_a_node_that_may_not_lead_is_handed_nothing_and_does_not_campaign() 
     propose(nodes[&2].handle(), 60..65).await;
 }
 
-/// Polls until a learner may get a vote.
-async fn caught_up(leader: &Node, node: u64) {
+/// Waits until a learner is close enough to the leader's log to become a voter.
+async fn wait_until_caught_up(leader: &Node, node: u64) {
     let waited = async {
         while !leader.handle().is_caught_up(NodeId(node)) {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -90,8 +93,8 @@ async fn p21_a_dead_voter_is_replaced_in_one_joint_change() {
     let mut nodes = cluster().await;
     nodes.get_mut(&3).unwrap().stop().await;
     let fourth = Node::start(4).await;
-    // It asks the node that it knew as leader. After an election it may know no leader, and finds out from the refusal of its key
-    // instead, which is not simulated here.
+    // Keep node 1 the leader. The removed node 3 will later ask its last known leader whether it is still a member. After an election, it
+    // would learn of its removal only because its key is refused, which this test does not simulate.
     let others = [nodes[&2].handle(), fourth.handle()];
     others.iter().for_each(|other| other.core().set_may_lead(false));
     let leader = nodes[&1].handle();
@@ -100,7 +103,7 @@ async fn p21_a_dead_voter_is_replaced_in_one_joint_change() {
     let early = leader.set_votes(&seen, votes).await.unwrap_err();
     assert!(matches!(early, MembershipError::Conflict(_)), "not a learner yet: {early}");
     leader.add_learner(&seen, NodeId(4), fourth.address.to_string()).await.unwrap();
-    caught_up(&nodes[&1], 4).await;
+    wait_until_caught_up(&nodes[&1], 4).await;
     assert!(leader.set_votes(&seen, votes).await.is_err(), "an old view is refused");
     let seen = leader.membership();
     leader.set_votes(&seen, votes).await.unwrap();
@@ -109,9 +112,9 @@ async fn p21_a_dead_voter_is_replaced_in_one_joint_change() {
     assert_eq!(now.voters().collect::<Vec<_>>(), [1, 2, 4].map(NodeId));
     assert!(!now.joint && now.members.iter().all(|member| member.node != NodeId(3)), "{now:?}");
     let last = propose(fourth.handle(), 20..40).await;
-    agree(&nodes[&1], &fourth, last).await;
+    assert_same_state(&nodes[&1], &fourth, last).await;
 
-    // The node that came back too late is told so, and does not disrupt the others.
+    // Node 3 restarts after its removal. It learns that it was removed, and does not disrupt the others.
     nodes.get_mut(&3).unwrap().restart().await;
     nodes[&3].handle().core().set_may_lead(false);
     let mut removed = nodes[&3].handle().removed();
@@ -120,7 +123,7 @@ async fn p21_a_dead_voter_is_replaced_in_one_joint_change() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_node_notices_and_the_rest_goes_on() {
+async fn a_removed_node_notices_and_the_others_continue() {
     let nodes = cluster().await;
     let leader = nodes[&1].handle();
     let progress = leader.progress();

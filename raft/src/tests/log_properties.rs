@@ -1,4 +1,4 @@
-//! Tests: random writes to the log store, with restarts in between, against a plain list.
+//! A property test: performs random operations and restarts on the log store, and compares it with a simple in-memory model.
 
 use std::collections::BTreeMap;
 
@@ -21,6 +21,7 @@ enum Step {
     },
     /// Keeps this percentage of the entries.
     Truncate(u64),
+    /// Purges this percentage of the entries.
     Purge(u64),
     Vote,
     Restart,
@@ -126,7 +127,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_log_is_the_list(steps in steps()) {
+    fn the_log_store_matches_the_model(steps in steps()) {
         tokio::runtime::Runtime::new().unwrap().block_on(check(steps));
     }
 }

@@ -1,4 +1,4 @@
-//! Tests of several parts together: nodes that run, logs that are opened again, disks that fail.
+//! Tests of several modules together: running nodes, reopened stores, and simulated crashes.
 
 mod altered_rows;
 mod any_node;

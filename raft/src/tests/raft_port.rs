@@ -1,5 +1,6 @@
-//! Tests of the raft port: what a node refuses while a snapshot comes in (P20), and the two rules that keep append
-//! exchanges from spinning or starving.
+//! Tests of the raft port. A node must refuse appends while it receives a snapshot, and a snapshot while it applies entries (rule P20 in
+//! docs/protocol.md). A client must not connect before it has a request, and must end a fully answered series of appends (an exchange)
+//! without an error.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -32,7 +33,7 @@ use crate::record::position::{log_id_to_pb, stored_membership_to_pb, vote_to_pb}
 use crate::state::db::Identity;
 use crate::state::store::StateStore;
 use crate::tests::conformance::identity;
-use crate::tests::reopen::history;
+use crate::tests::reopen::sample_log;
 use crate::tests::three_nodes::{Node, TIMEOUT, connector};
 use crate::types::{LogEntry, Member, Membership, StoredMembership, TypeConfig, Vote, log_id};
 
@@ -44,24 +45,25 @@ pub(crate) fn client_of(node: &Node) -> Client {
     network(connector(Arc::default())).client(2, &node.address.to_string())
 }
 
-fn leader() -> Vote {
+fn leader_vote() -> Vote {
     Vote::new_committed(1, 1)
 }
 
 /// The append that an idle leader sends.
 pub(crate) fn heartbeat() -> AppendEntriesRequest<TypeConfig> {
-    AppendEntriesRequest { vote: leader(), prev_log_id: None, entries: Vec::new(), leader_commit: None }
+    AppendEntriesRequest { vote: leader_vote(), prev_log_id: None, entries: Vec::new(), leader_commit: None }
 }
 
-async fn is_answered(client: &mut Client) -> Result<pb::AppendResponse, Status> {
-    let request = pb::AppendRequest { vote: Some(vote_to_pb(&leader())), ..pb::AppendRequest::default() };
+async fn send_heartbeat(client: &mut Client) -> Result<pb::AppendResponse, Status> {
+    let request =
+        pb::AppendRequest { vote: Some(vote_to_pb(&leader_vote())), ..pb::AppendRequest::default() };
     let mut answers = client.append(futures::stream::iter([request])).await?.into_inner();
     answers.message().await?.ok_or_else(|| Status::aborted("not answered"))
 }
 
 fn header() -> pb::SnapshotRequest {
     let header = pb::SnapshotHeader {
-        vote: Some(vote_to_pb(&leader())),
+        vote: Some(vote_to_pb(&leader_vote())),
         last: Some(log_id_to_pb(&log_id(1, 50))),
         membership: Some(stored_membership_to_pb(&StoredMembership::default())),
         row_format: FORMAT,
@@ -74,7 +76,7 @@ fn header() -> pb::SnapshotRequest {
 async fn p20_no_append_is_taken_between_the_offer_and_the_end_of_a_snapshot() {
     let node = Node::start(2).await;
     let mut client = client_of(&node);
-    is_answered(&mut client).await.expect("an idle follower answers");
+    send_heartbeat(&mut client).await.expect("an idle follower answers");
 
     let (parts, receiver) = mpsc::channel(1);
     let mut offering = client_of(&node);
@@ -82,7 +84,7 @@ async fn p20_no_append_is_taken_between_the_offer_and_the_end_of_a_snapshot() {
     parts.send(header()).await.unwrap();
     let busy = async {
         loop {
-            match is_answered(&mut client).await {
+            match send_heartbeat(&mut client).await {
                 Err(status) if status.message().contains("a snapshot is being installed") => return status,
                 _ => tokio::time::sleep(Duration::from_millis(5)).await,
             }
@@ -98,35 +100,35 @@ async fn p20_no_append_is_taken_between_the_offer_and_the_end_of_a_snapshot() {
     drop(parts);
     let broken = transfer.await.unwrap().unwrap_err();
     assert!(broken.message().contains("broke off"), "{broken}");
-    is_answered(&mut client).await.expect("appends are taken again");
+    send_heartbeat(&mut client).await.expect("appends are taken again");
     let left = std::fs::read_dir(node.data_dir().join("state")).unwrap();
     assert!(
         left.filter_map(Result::ok).all(|file| !file.file_name().to_string_lossy().starts_with("incoming"))
     );
 }
 
-/// Applying waits while this is set.
-static HELD: AtomicBool = AtomicBool::new(false);
+/// While this is true, [`blockable_apply`] blocks.
+static APPLY_BLOCKED: AtomicBool = AtomicBool::new(false);
 
-fn waits_to_apply(
+fn blockable_apply(
     state: &mut model::State,
     changes: &mut model::Changes,
     at: model::LogPosition,
     entry: &model::Entry,
 ) -> model::Outcome {
-    while HELD.load(Ordering::SeqCst) {
+    while APPLY_BLOCKED.load(Ordering::SeqCst) {
         std::thread::sleep(Duration::from_millis(1));
     }
     model::apply(state, changes, at, entry)
 }
 
-/// The stores as `open_stores` assembles them, except that applying can be held.
-fn stores_that_wait(layout: &Layout, identity: Identity) -> Stores {
+/// Opens the stores like `open_stores`, but with [`blockable_apply`] as the function that applies entries.
+fn stores_with_blockable_apply(layout: &Layout, identity: Identity) -> Stores {
     let log = db::open_log(&layout.log(), false, Recovery::RefuseDamage).unwrap();
-    let Scan::Sound(tail) = Tail::scan(&log).unwrap() else { panic!("a damaged log") };
+    let Scan::Intact(tail) = Tail::scan(&log).unwrap() else { panic!("a damaged log") };
     let (counters, fatal) = (Arc::<Counters>::default(), Fatal::new(layout.reserve()));
     let state =
-        StateStore::open(layout.clone(), identity, waits_to_apply, counters.clone(), fatal.clone()).unwrap();
+        StateStore::open(layout.clone(), identity, blockable_apply, counters.clone(), fatal.clone()).unwrap();
     assemble(log, tail, open_mark(layout).unwrap(), state, counters, fatal).unwrap()
 }
 
@@ -136,7 +138,7 @@ async fn p20_a_snapshot_is_taken_only_when_everything_committed_is_applied() {
     let layout = Layout::new(dir.path());
     let identity = Identity { node_id: NodeId(2), ..identity() };
     create_stores(&layout, &identity).unwrap();
-    let stores = stores_that_wait(&layout, identity);
+    let stores = stores_with_blockable_apply(&layout, identity);
     let (_node, server) = start(stores, RaftTimings::slow(), Some(connector(Arc::default()))).await.unwrap();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -144,11 +146,11 @@ async fn p20_a_snapshot_is_taken_only_when_everything_committed_is_applied() {
     let routes = tonic::transport::Server::builder().add_routes(server.into_routes());
     let serving = tokio::spawn(routes.serve_with_incoming(incoming));
 
-    HELD.store(true, Ordering::SeqCst);
+    APPLY_BLOCKED.store(true, Ordering::SeqCst);
     let committed = AppendEntriesRequest::<TypeConfig> {
-        vote: leader(),
+        vote: leader_vote(),
         prev_log_id: None,
-        entries: history(4),
+        entries: sample_log(4),
         leader_commit: Some(log_id(1, 3)),
     };
     let mut peer = peer(connector(Arc::default()), address.clone()).await;
@@ -156,12 +158,12 @@ async fn p20_a_snapshot_is_taken_only_when_everything_committed_is_applied() {
     assert!(answers.collect::<Vec<_>>().await.iter().all(|answer| matches!(answer, Ok(Ok(_)))));
     let mut client = network(connector(Arc::default())).client(2, &address);
     let early = client.snapshot(futures::stream::iter([header()])).await.unwrap_err();
-    // Before anything can fail: a task that waits to apply keeps the process alive.
-    HELD.store(false, Ordering::SeqCst);
+    // Unblock before any assertion can fail, because a blocked task would keep the test process from exiting.
+    APPLY_BLOCKED.store(false, Ordering::SeqCst);
     assert!(early.message().contains("busy: committed entries"), "{early}");
     assert_eq!(early.code(), Code::Unavailable, "the leader offers it again");
 
-    // Retries as the leader does: openraft learns of an apply a moment after the state has it.
+    // Retry as a leader would, because openraft learns of an applied entry a moment after the state has changed.
     let offered = async {
         loop {
             let refused = client.snapshot(futures::stream::iter([header()])).await.unwrap_err();
@@ -216,14 +218,14 @@ async fn p20_what_is_known_to_be_committed_is_applied_before_the_port_can_open()
     create_stores(&layout, &identity()).unwrap();
     {
         let mut log = open_stores(&layout, identity()).unwrap().log;
-        let mut entries = history(12);
+        let mut entries = sample_log(12);
         // Two voters, and the other is down: there is no leader, and nothing new is committed.
         let nodes: std::collections::BTreeMap<u64, Member> =
             [1, 2].map(|id| (id, Member { raft_address: "127.0.0.1:9".into() })).into();
         let members = Membership::new(vec![[1, 2].into()], nodes).unwrap();
         entries[0] = LogEntry::new_membership(log_id(1, 0), members);
         log.blocking_append(entries).await.unwrap();
-        log.save_vote(&leader()).await.unwrap();
+        log.save_vote(&leader_vote()).await.unwrap();
         log.save_committed(Some(log_id(1, 9))).await.unwrap();
         log.close().await.unwrap();
     }

@@ -1,4 +1,6 @@
-//! Tests: the stores come back as they were after each kind of operation, without a clean stop.
+//! Tests that the log and the state can be reopened after each kind of operation, even without a clean stop, and that damage is detected.
+//!
+//! "The mark" is the high-water mark: a file outside the log that records how far the log has been synced (rule P19 in docs/protocol.md).
 
 use std::io;
 use std::sync::Arc;
@@ -72,7 +74,7 @@ async fn ids(log: &mut LogStore) -> Vec<LogId> {
 }
 
 #[tokio::test]
-async fn the_log_comes_back_after_each_kind_of_write() {
+async fn the_log_survives_reopening_after_each_kind_of_write() {
     let node = Node::new();
     let mut log = node.log();
     log.blocking_append(blanks(1, 0..10)).await.unwrap();
@@ -113,7 +115,7 @@ async fn the_log_comes_back_after_each_kind_of_write() {
 }
 
 #[tokio::test]
-async fn reads_reach_behind_the_cache_and_appends_never_leave_a_hole() {
+async fn entries_older_than_the_cache_are_readable_and_an_append_with_a_gap_fails() {
     let node = Node::new();
     let mut log = node.log();
     for chunk in 0..6 {
@@ -127,7 +129,7 @@ async fn reads_reach_behind_the_cache_and_appends_never_leave_a_hole() {
 }
 
 #[tokio::test]
-async fn p19_the_mark_follows_and_is_lowered_before_a_truncation() {
+async fn p19_the_mark_advances_with_the_log_and_is_lowered_before_a_truncation() {
     let node = Node::new();
     let mut log = node.log();
     log.blocking_append(blanks(1, 0..10)).await.unwrap();
@@ -142,8 +144,8 @@ async fn p19_the_mark_follows_and_is_lowered_before_a_truncation() {
     node.open().unwrap();
 }
 
-/// Opens the raw database, changes it, and expects the refusal to say `detail`.
-async fn refused_after(change: impl FnOnce(&rocksdb::DB, &mut WriteBatch), detail: &str) {
+/// Applies `change` directly to the log database, and expects that opening the node fails with a corruption error that contains `detail`.
+async fn assert_corrupt_after(change: impl FnOnce(&rocksdb::DB, &mut WriteBatch), detail: &str) {
     let node = Node::new();
     let mut log = node.log();
     log.blocking_append(blanks(1, 0..10)).await.unwrap();
@@ -173,10 +175,11 @@ fn logs(raw: &rocksdb::DB) -> &rocksdb::ColumnFamily {
 }
 
 #[tokio::test]
-async fn p19_what_rocksdb_cannot_see_the_chain_sees() {
-    refused_after(|raw, batch| batch.delete_cf(logs(raw), 4_u64.to_be_bytes()), "entry 4 is missing").await;
-    // An entry of another history, valid by itself.
-    refused_after(
+async fn p19_missing_foreign_misplaced_and_altered_entries_are_detected() {
+    assert_corrupt_after(|raw, batch| batch.delete_cf(logs(raw), 4_u64.to_be_bytes()), "entry 4 is missing")
+        .await;
+    // An entry with a valid checksum that belongs to a different log.
+    assert_corrupt_after(
         |raw, batch| {
             let other = crate::codec::seal(4, 77, b"").0;
             batch.put_cf(logs(raw), 4_u64.to_be_bytes(), other);
@@ -184,9 +187,12 @@ async fn p19_what_rocksdb_cannot_see_the_chain_sees() {
         "entry 4 does not follow",
     )
     .await;
-    refused_after(|raw, batch| batch.put_cf(logs(raw), 4_u64.to_be_bytes(), stored(raw, 5)), "belongs at 5")
-        .await;
-    refused_after(
+    assert_corrupt_after(
+        |raw, batch| batch.put_cf(logs(raw), 4_u64.to_be_bytes(), stored(raw, 5)),
+        "belongs at 5",
+    )
+    .await;
+    assert_corrupt_after(
         |raw, batch| {
             let mut value = stored(raw, 4);
             value[15] ^= 1;
@@ -195,12 +201,15 @@ async fn p19_what_rocksdb_cannot_see_the_chain_sees() {
         "checksum mismatch",
     )
     .await;
-    refused_after(|raw, batch| batch.put_cf(family(raw, META).unwrap(), Cell::Vote.key(), b"x"), "Vote")
-        .await;
+    assert_corrupt_after(
+        |raw, batch| batch.put_cf(family(raw, META).unwrap(), Cell::Vote.key(), b"x"),
+        "Vote",
+    )
+    .await;
 }
 
-/// Changes a stopped node's data, and expects the error that it has less than it acknowledged.
-async fn below_after(change: impl FnOnce(&Node, &rocksdb::DB, &mut WriteBatch), detail: &str) {
+/// Applies `change` to a stopped node's files, and expects that opening the node fails because it has less than it acknowledged.
+async fn assert_below_mark_after(change: impl FnOnce(&Node, &rocksdb::DB, &mut WriteBatch), detail: &str) {
     let node = Node::new();
     let mut log = node.log();
     log.save_vote(&Vote::new_committed(3, 1)).await.unwrap();
@@ -224,28 +233,28 @@ async fn below_after(change: impl FnOnce(&Node, &rocksdb::DB, &mut WriteBatch), 
 }
 
 #[tokio::test]
-async fn p19_each_thing_that_was_acknowledged_is_missed_by_itself() {
+async fn p19_a_lost_entry_vote_or_committed_entry_is_detected() {
     let cut = |raw: &rocksdb::DB, batch: &mut WriteBatch, from: u64| {
         (from..10).for_each(|index| batch.delete_cf(logs(raw), index.to_be_bytes()));
     };
-    below_after(|_, raw, batch| cut(raw, batch, 9), "entry 9 of term 3").await;
+    assert_below_mark_after(|_, raw, batch| cut(raw, batch, 9), "entry 9 of term 3").await;
     let older = |_: &Node, raw: &rocksdb::DB, batch: &mut WriteBatch| {
         let vote = vote_to_pb(&Vote::new_committed(2, 1)).encode_to_vec();
         batch.put_cf(family(raw, META).unwrap(), Cell::Vote.key(), Cell::Vote.seal(&vote));
     };
-    below_after(older, "a vote of term 2").await;
-    // The mark is up to a second old.
+    assert_below_mark_after(older, "a vote of term 2").await;
+    // The mark can be up to a second old. Then only the stored committed position reveals the loss.
     let committed = |node: &Node, raw: &rocksdb::DB, batch: &mut WriteBatch| {
         cut(raw, batch, 5);
         let mut file = MarkFile::open(&node.layout.mark()).unwrap().unwrap();
         let mark = Mark { last: Some(log_id(3, 4)), ..file.written().clone() };
         file.write(mark).unwrap();
     };
-    below_after(committed, "entry 8 of term 3 committed").await;
+    assert_below_mark_after(committed, "entry 8 of term 3 committed").await;
 }
 
 #[tokio::test]
-async fn p22_a_newer_format_opens_nothing() {
+async fn p22_a_newer_storage_format_is_refused() {
     let node = Node::new();
     {
         let raw = node.raw_log();
@@ -294,8 +303,8 @@ fn init() -> model::Command {
     }))
 }
 
-/// Membership at 0, a cluster at 1, projects up to `last`.
-pub(crate) fn history(last: u64) -> Vec<LogEntry> {
+/// A log with a membership entry at index 0, `InitCluster` at index 1, and a new project at each further index up to `last`.
+pub(crate) fn sample_log(last: u64) -> Vec<LogEntry> {
     let members = Membership::new(
         vec![[1].into()],
         [(1, Member::default())].into_iter().collect::<std::collections::BTreeMap<_, _>>(),
@@ -311,9 +320,9 @@ async fn apply(machine: &mut StateMachine, entries: Vec<LogEntry>) -> io::Result
     machine.apply(stream::iter(entries.into_iter().map(|entry| Ok((entry, None))))).await
 }
 
-type Picture = (Option<LogId>, StoredMembership, [u8; 32], Vec<model::RecordedEvent>);
+type StateSummary = (Option<LogId>, StoredMembership, [u8; 32], Vec<model::RecordedEvent>);
 
-fn picture(stores: &Stores) -> Picture {
+fn summarize(stores: &Stores) -> StateSummary {
     let events = crate::state::events::read_after(&stores.state.db(), None, 1000).unwrap();
     let image = stores.state.image();
     assert_eq!(image.state.digest(), image.state.recomputed_digest());
@@ -321,38 +330,38 @@ fn picture(stores: &Stores) -> Picture {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn state_and_snapshot_come_back() {
+async fn state_and_snapshot_survive_reopening() {
     let node = Node::new();
     let stores = node.open().unwrap();
     let mut machine = StateMachine::new(stores.state.clone());
-    apply(&mut machine, history(20)).await.unwrap();
-    let at_snapshot = picture(&stores);
+    apply(&mut machine, sample_log(20)).await.unwrap();
+    let at_snapshot = summarize(&stores);
     let snapshot = machine.build_snapshot().await.unwrap();
-    apply(&mut machine, history(30).split_off(21)).await.unwrap();
-    let after = picture(&stores);
+    apply(&mut machine, sample_log(30).split_off(21)).await.unwrap();
+    let after = summarize(&stores);
     assert_ne!(at_snapshot.2, after.2);
     drop((machine, snapshot, stores));
 
     let stores = node.open().unwrap();
-    assert_eq!(picture(&stores), after);
+    assert_eq!(summarize(&stores), after);
     let mut machine = StateMachine::new(stores.state.clone());
     let current = machine.get_current_snapshot().await.unwrap().unwrap();
     assert_eq!(current.meta.last_log_id, at_snapshot.0);
 
-    // Installed on another node, reopened there.
+    // Install the snapshot on another node, and reopen that node.
     let other = Node::new();
-    let theirs = other.open().unwrap();
-    let mut follower = StateMachine::new(theirs.state.clone());
-    let mut changes = theirs.state.changes();
+    let other_stores = other.open().unwrap();
+    let mut follower = StateMachine::new(other_stores.state.clone());
+    let mut changes = other_stores.state.changes();
     follower.install_snapshot(&current.meta, current.snapshot).await.unwrap();
-    assert_eq!(picture(&theirs), at_snapshot);
+    assert_eq!(summarize(&other_stores), at_snapshot);
     assert!(changes.recv().await.unwrap().jumped);
-    apply(&mut follower, history(30).split_off(21)).await.unwrap();
-    assert_eq!(picture(&theirs), after);
-    drop((follower, theirs));
-    let theirs = other.open().unwrap();
-    assert_eq!(picture(&theirs), after);
-    let kept = StateMachine::new(theirs.state).get_current_snapshot().await.unwrap().unwrap();
+    apply(&mut follower, sample_log(30).split_off(21)).await.unwrap();
+    assert_eq!(summarize(&other_stores), after);
+    drop((follower, other_stores));
+    let other_stores = other.open().unwrap();
+    assert_eq!(summarize(&other_stores), after);
+    let kept = StateMachine::new(other_stores.state).get_current_snapshot().await.unwrap().unwrap();
     assert_eq!(kept.meta.last_log_id, at_snapshot.0);
 }
 
@@ -361,17 +370,17 @@ async fn a_newer_snapshot_replaces_the_older_when_its_last_reader_is_gone() {
     let node = Node::new();
     let stores = node.open().unwrap();
     let mut machine = StateMachine::new(stores.state.clone());
-    apply(&mut machine, history(5)).await.unwrap();
+    apply(&mut machine, sample_log(5)).await.unwrap();
     let old: SnapshotOf<TypeConfig, Arc<crate::state::snapshot::SnapshotDir>> =
         machine.build_snapshot().await.unwrap();
-    apply(&mut machine, history(9).split_off(6)).await.unwrap();
+    apply(&mut machine, sample_log(9).split_off(6)).await.unwrap();
     machine.build_snapshot().await.unwrap();
     let path = old.snapshot.path().to_path_buf();
     assert!(path.exists(), "it is still being read");
     drop(old);
     assert!(!path.exists());
     drop((machine, stores));
-    // A half-made snapshot of a crash is cleared away.
+    // Opening removes an unfinished snapshot that a crash has left.
     std::fs::create_dir(node.layout.snapshots().join("building.tmp")).unwrap();
     node.open().unwrap();
     assert_eq!(std::fs::read_dir(node.layout.snapshots()).unwrap().count(), 1);
@@ -382,8 +391,8 @@ async fn p22_an_unknown_command_stops_the_node() {
     let node = Node::new();
     let stores = node.open().unwrap();
     let mut machine = StateMachine::new(stores.state.clone());
-    apply(&mut machine, history(3)).await.unwrap();
-    // Field 900 of the entry: a command of a later version.
+    apply(&mut machine, sample_log(3)).await.unwrap();
+    // Replace the command with field number 900, as a later version might write it.
     let newer = [encode_entry(&model::Entry {
         actor: model::Actor::System,
         request_id: None,
@@ -401,7 +410,7 @@ async fn p22_an_unknown_command_stops_the_node() {
     assert!(reason.contains("does not know the command"), "{reason}");
 }
 
-fn panics_past_the_guard(
+fn apply_then_panic(
     state: &mut model::State,
     changes: &mut model::Changes,
     at: model::LogPosition,
@@ -413,31 +422,26 @@ fn panics_past_the_guard(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p23_a_panic_past_the_guard_ends_the_node_and_leaves_the_disk_whole() {
+async fn p23_a_panic_that_the_model_does_not_catch_stops_the_node_and_leaves_the_disk_intact() {
     let node = Node::new();
     let fatal = crate::fatal::Fatal::new(node.layout.reserve());
-    let store = StateStore::open(
-        node.layout.clone(),
-        identity(),
-        panics_past_the_guard,
-        Arc::default(),
-        fatal.clone(),
-    )
-    .unwrap();
+    let store =
+        StateStore::open(node.layout.clone(), identity(), apply_then_panic, Arc::default(), fatal.clone())
+            .unwrap();
     let mut machine = StateMachine::new(store);
-    apply(&mut machine, history(4)).await.unwrap();
-    assert!(apply(&mut machine, history(9).split_off(5)).await.is_err());
+    apply(&mut machine, sample_log(4)).await.unwrap();
+    assert!(apply(&mut machine, sample_log(9).split_off(5)).await.is_err());
     assert!(fatal.get().unwrap().contains("create_project at log entry 5"), "{:?}", fatal.get());
     drop(machine);
 
     let stores = node.open().unwrap();
     assert_eq!(stores.state.image().applied, Some(log_id(1, 4)));
     let mut machine = StateMachine::new(stores.state.clone());
-    apply(&mut machine, history(9).split_off(5)).await.unwrap();
+    apply(&mut machine, sample_log(9).split_off(5)).await.unwrap();
     assert_eq!(stores.state.image().state.projects().len(), 8);
 }
 
-fn refuses_as_a_panic_does(
+fn refuse_with_internal_error(
     _: &mut model::State,
     _: &mut model::Changes,
     _: model::LogPosition,
@@ -452,9 +456,10 @@ async fn p23_a_poisoned_command_is_refused_and_counted_and_the_next_goes_on() {
     let counters = Arc::<Counters>::default();
     let fatal = crate::fatal::Fatal::new(node.layout.reserve());
     let store =
-        StateStore::open(node.layout, identity(), refuses_as_a_panic_does, counters.clone(), fatal).unwrap();
+        StateStore::open(node.layout, identity(), refuse_with_internal_error, counters.clone(), fatal)
+            .unwrap();
     let mut responses = Vec::new();
-    store.apply(&history(3), |answers| responses = answers).await.unwrap();
+    store.apply(&sample_log(3), |answers| responses = answers).await.unwrap();
     let refusal = responses[1].reply.as_ref().and_then(model::Reply::rejected).unwrap();
     assert_eq!(refusal.code, model::Code::InternalError);
     assert_eq!(Counters::read(&counters.apply_panics), 3);

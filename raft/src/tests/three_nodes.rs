@@ -1,4 +1,4 @@
-//! Tests: three nodes over real sockets, with the transport that an injected connector gives.
+//! Helpers that run nodes in this process, connected over plain TCP on loopback, and basic tests of a three-node cluster.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -25,7 +25,7 @@ use crate::tests::conformance::identity;
 /// Far above what any step takes; a test that reaches it has failed.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Attempts to reach a dead peer: replication's own and those of heartbeats.
+/// The most connection attempts per second that a leader may make to a dead peer, for replication and heartbeats together.
 const DIALS_PER_SECOND_MAX: usize = 20;
 
 pub(crate) struct Node {
@@ -96,7 +96,7 @@ impl Node {
         self.dir.path()
     }
 
-    /// Like a killed process: nothing is handed over.
+    /// Stops the node as if its process had been killed: it does not transfer leadership first.
     pub(crate) async fn stop(&mut self) {
         self.server.abort();
         (&mut self.server).await.ok();
@@ -104,7 +104,7 @@ impl Node {
         self.handle.take().unwrap().shutdown().await;
     }
 
-    /// Acts like a middlebox that forgets the connections: the port keeps listening.
+    /// Closes all accepted connections, as a firewall might. The port keeps listening.
     pub(crate) fn cut_connections(&self) {
         for connection in self.connections.lock().unwrap().drain(..) {
             connection.shutdown(std::net::Shutdown::Both).ok();
@@ -161,6 +161,7 @@ fn init() -> model::Command {
     }))
 }
 
+/// An entry that creates the project `p{n}`.
 pub(crate) fn project(n: usize) -> model::Entry {
     let create = model::command::CreateProject {
         name: format!("p{n}").parse().unwrap(),
@@ -174,6 +175,7 @@ pub(crate) fn project(n: usize) -> model::Entry {
     entry(model::Actor::User("admin".parse().unwrap()), model::Command::CreateProject(create))
 }
 
+/// Creates one project for each number, and returns the index of the last entry.
 pub(crate) async fn propose(handle: &Handle, numbers: std::ops::Range<usize>) -> u64 {
     let mut last = 0;
     for n in numbers {
@@ -185,17 +187,17 @@ pub(crate) async fn propose(handle: &Handle, numbers: std::ops::Range<usize>) ->
 }
 
 /// Waits until `node` has applied `index`.
-pub(crate) async fn reaches(node: &Node, index: u64) {
+pub(crate) async fn wait_until_applied(node: &Node, index: u64) {
     let mut applied = node.handle().applied();
     let waited = tokio::time::timeout(TIMEOUT, applied.wait_for(|applied| *applied >= index)).await;
     waited.expect("the node catches up").unwrap();
 }
 
-/// Equal state at equal index, on both.
-pub(crate) async fn agree(a: &Node, b: &Node, index: u64) {
-    reaches(a, index).await;
-    reaches(b, index).await;
-    // An election on a busy machine appends its own entry after that, which one of them may not have yet.
+/// Waits until both nodes have applied `index`, and asserts that their states and events are equal.
+pub(crate) async fn assert_same_state(a: &Node, b: &Node, index: u64) {
+    wait_until_applied(a, index).await;
+    wait_until_applied(b, index).await;
+    // On a busy machine, an election may append another entry, so wait until both nodes are at the same index.
     let equally_far = async {
         loop {
             let ((at_a, digest_a), (at_b, digest_b)) = (a.handle().digest(), b.handle().digest());
@@ -210,6 +212,7 @@ pub(crate) async fn agree(a: &Node, b: &Node, index: u64) {
     assert_eq!(a.handle().events_after(None, 1000).unwrap(), b.handle().events_after(None, 1000).unwrap());
 }
 
+/// Starts three voters with ten projects. Node 1 is the leader.
 pub(crate) async fn cluster() -> BTreeMap<u64, Node> {
     cluster_with(RaftTimings::slow()).await
 }
@@ -230,10 +233,10 @@ pub(crate) async fn cluster_with(timings: RaftTimings) -> BTreeMap<u64, Node> {
     let seen = leader.membership();
     leader.set_votes(&seen, [1, 2, 3].map(NodeId)).await.unwrap();
     assert_eq!(leader.membership().voters().count(), 3);
-    // Two of three are enough for a vote: on a busy machine the third may have applied nothing yet.
+    // Two of three nodes are enough to commit, so on a busy machine the third may have applied nothing yet.
     let last = *leader.applied().borrow();
     for node in nodes.values() {
-        reaches(node, last).await;
+        wait_until_applied(node, last).await;
     }
     nodes
 }
@@ -242,8 +245,8 @@ pub(crate) async fn cluster_with(timings: RaftTimings) -> BTreeMap<u64, Node> {
 async fn three_voters_agree_and_survive_their_leader() {
     let mut nodes = cluster().await;
     let last = propose(nodes[&1].handle(), 10..60).await;
-    agree(&nodes[&1], &nodes[&2], last).await;
-    agree(&nodes[&1], &nodes[&3], last).await;
+    assert_same_state(&nodes[&1], &nodes[&2], last).await;
+    assert_same_state(&nodes[&1], &nodes[&3], last).await;
 
     nodes.get_mut(&1).unwrap().stop().await;
     let mut leadership = nodes[&2].handle().leadership();
@@ -253,7 +256,7 @@ async fn three_voters_agree_and_survive_their_leader() {
     });
     let new = new.await.expect("another leads");
     let last = propose(nodes[&new.0].handle(), 60..70).await;
-    agree(&nodes[&2], &nodes[&3], last).await;
+    assert_same_state(&nodes[&2], &nodes[&3], last).await;
     nodes[&new.0].handle().linearize().await.unwrap();
 
     // The dead peer is dialled with back-off, not in a loop; how often depends on how long the writes take.
@@ -266,25 +269,25 @@ async fn three_voters_agree_and_survive_their_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_disk_is_stuck_holds_up_nobody_while_two_others_sync() {
+async fn a_leader_with_a_stuck_disk_still_commits_through_its_followers() {
     let nodes = cluster().await;
     let leader = nodes[&1].handle();
     let stuck = StuckDisk::below(nodes[&1].data_dir());
-    // Each is answered before anything of it is safe on the leader's own disk.
+    // Each proposal commits although the leader has not synced it to its own disk.
     propose(leader, 10..30).await;
     leader.linearize().await.unwrap();
     let last = propose(nodes[&2].handle(), 30..40).await;
     assert!(leader.leadership().borrow().me, "it leads all the while");
     drop(stuck);
-    agree(&nodes[&1], &nodes[&3], last).await;
+    assert_same_state(&nodes[&1], &nodes[&3], last).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_node_is_fed_by_snapshot_and_comes_back_with_it() {
+async fn a_new_node_catches_up_by_snapshot_and_keeps_it_after_a_restart() {
     let first = Node::start(1).await;
     let leader = first.handle();
     let last = propose(leader, 0..50).await;
-    // The whole log goes, so that only a snapshot can help.
+    // Purge the whole log, so that a new node can catch up only by a snapshot.
     leader.raft().trigger().snapshot().await.unwrap();
     let built = leader.raft().wait(Some(TIMEOUT));
     built.metrics(|metrics| metrics.snapshot.is_some_and(|id| id.index() >= last), "snapshot").await.unwrap();
@@ -297,7 +300,7 @@ async fn a_new_node_is_fed_by_snapshot_and_comes_back_with_it() {
     let seen = leader.membership();
     leader.add_learner(&seen, NodeId(2), second.address.to_string()).await.unwrap();
     let last = propose(leader, 50..60).await;
-    agree(&first, &second, last).await;
+    assert_same_state(&first, &second, last).await;
     assert!(changes.recv().await.unwrap().jumped, "it began with a snapshot");
 
     let digest = second.handle().digest();

@@ -1,4 +1,4 @@
-//! A founded one-node cluster in a directory, and entries for it.
+//! Helpers for the tests and the benchmark: they create a single-node cluster in a directory, and build entries for it.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -88,8 +88,8 @@ pub(crate) async fn open(dir: &Path) -> Result<(Handle, RaftServer), OpenError> 
     stratavore_raft::open(open_params(dir)).await
 }
 
-/// Founds a cluster in `dir` and opens its node.
-pub(crate) async fn founded(dir: &Path) -> Handle {
+/// Creates a cluster in `dir`, and opens its node.
+pub(crate) async fn create_and_open(dir: &Path) -> Handle {
     stratavore_raft::bootstrap(dir, bootstrap_params()).await.expect("a valid fixture");
     open(dir).await.expect("a valid fixture").0
 }

@@ -1,13 +1,13 @@
-//! SIGKILL while proposing: everything acknowledged is there afterwards (I13, without the power loss).
+//! Tests that every acknowledged proposal survives a SIGKILL of the node (rule I13 in docs/protocol.md). A power loss is not simulated.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use crate::cluster::{self, create_project, open};
-use crate::{done, has_project, project_names};
+use crate::{has_project, project_names, propose_ok};
 
-/// Names the directory for [`proposes_until_it_dies`].
+/// The environment variable that passes the data directory to [`proposes_until_it_dies`].
 pub(crate) const DIR: &str = "STRATAVORE_TEST_CRASH_DIR";
 
 /// The command line of a child that runs [`proposes_until_it_dies`].
@@ -16,7 +16,8 @@ pub(crate) fn child_arguments() -> (PathBuf, [&'static str; 4]) {
     (program, ["--exact", "crash::proposes_until_it_dies", "--nocapture", "--test-threads=1"])
 }
 
-/// Not a test by itself: the child of the tests that kill it. Prints every acknowledged name.
+/// The child process of the crash and full-disk tests. It creates projects until it is killed or its storage fails, and prints each
+/// acknowledged name. It does nothing unless [`DIR`] is set.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn proposes_until_it_dies() {
     let Some(dir) = std::env::var_os(DIR) else { return };
@@ -30,10 +31,10 @@ async fn proposes_until_it_dies() {
                 create.path = format!("/{}", "x".repeat(2000));
             }
             match handle.propose(entry).await {
-                Ok(applied) if applied.reply.rejected().is_none() => say(&format!("acked p{n}")),
-                Ok(applied) => say(&format!("refused {:?}", applied.reply)),
+                Ok(applied) if applied.reply.rejected().is_none() => print_line(&format!("acked p{n}")),
+                Ok(applied) => print_line(&format!("refused {:?}", applied.reply)),
                 Err(error) => {
-                    say(&format!("error {error}"));
+                    print_line(&format!("error {error}"));
                     std::future::pending::<()>().await;
                 }
             }
@@ -41,18 +42,18 @@ async fn proposes_until_it_dies() {
     };
     tokio::select! {
         () = proposing => {}
-        reason = fatal => say(&format!("fatal {reason}")),
+        reason = fatal => print_line(&format!("fatal {reason}")),
     }
 }
 
-fn say(line: &str) {
+fn print_line(line: &str) {
     let mut out = std::io::stdout().lock();
     writeln!(out, "{line}").unwrap();
     out.flush().unwrap();
 }
 
-/// Lines of a child that say `word`, without the word. libtest may print in front of the first one.
-pub(crate) fn said<'a>(lines: &'a [String], word: &str) -> Vec<&'a str> {
+/// The rest of each line that contains `word`. The word may not be at the start, because libtest prints text before the first line.
+pub(crate) fn lines_after_word<'a>(lines: &'a [String], word: &str) -> Vec<&'a str> {
     lines.iter().filter_map(|line| line.split_once(&format!("{word} "))).map(|(_, rest)| rest).collect()
 }
 
@@ -64,19 +65,19 @@ fn spawn(dir: &Path) -> Child {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn everything_acknowledged_survives_sigkill() {
     let dir = tempfile::tempdir().unwrap();
-    cluster::founded(dir.path()).await.shutdown().await;
+    cluster::create_and_open(dir.path()).await.shutdown().await;
     let mut acknowledged = Vec::new();
     for round in 1..=3 {
         let mut child = spawn(dir.path());
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
         let mut read = Vec::new();
-        while said(&read, "acked").len() < 40 * round {
+        while lines_after_word(&read, "acked").len() < 40 * round {
             read.push(lines.next().expect("the child goes on"));
         }
         child.kill().unwrap();
         read.extend(lines);
         child.wait().unwrap();
-        acknowledged.extend(said(&read, "acked").into_iter().map(str::to_owned));
+        acknowledged.extend(lines_after_word(&read, "acked").into_iter().map(str::to_owned));
 
         let (handle, server) = open(dir.path()).await.unwrap();
         for name in &acknowledged {
@@ -88,7 +89,7 @@ async fn everything_acknowledged_survives_sigkill() {
         drop(server);
         handle.shutdown().await;
     }
-    // The name of the next project was free every time.
+    // The node still accepts proposals.
     let (handle, _server) = open(dir.path()).await.unwrap();
-    done(&handle, create_project("afterwards")).await;
+    propose_ok(&handle, create_project("afterwards")).await;
 }

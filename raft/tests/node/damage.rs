@@ -1,4 +1,8 @@
-//! Damaged and truncated data is refused, naming the file and the fix, and is recovered only on request (P19).
+//! Tests that a node refuses to open damaged or truncated data, with an error that names the file and the remedy, and that it recovers
+//! only on request (rule P19 in docs/protocol.md).
+//!
+//! "The mark" is the high-water mark, a file that records how far the log has been synced. The incarnation is a number that each recovery
+//! raises.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,10 +11,10 @@ use stratavore_model::EventKind;
 use stratavore_raft::{OpenError, RecoverParams, Recovered};
 use tempfile::TempDir;
 
-use crate::cluster::{NODE, cluster_id, create_project, founded, now, open};
-use crate::{create_projects, directory, done, has_project, project_names};
+use crate::cluster::{NODE, cluster_id, create_and_open, create_project, now, open};
+use crate::{create_projects, directory, has_project, project_names, propose_ok};
 
-/// A stopped node with ten projects, and a copy from before the last five.
+/// A stopped node with ten projects, and a copy of its directory from when it had five.
 struct Stopped {
     dir: TempDir,
 }
@@ -18,7 +22,7 @@ struct Stopped {
 impl Stopped {
     async fn new() -> Self {
         let this = Self { dir: tempfile::tempdir().unwrap() };
-        let handle = founded(&this.node()).await;
+        let handle = create_and_open(&this.node()).await;
         create_projects(&handle, (0..5).map(|n| format!("p{n}"))).await;
         handle.shutdown().await;
         directory::copy(&this.node(), &this.before());
@@ -52,13 +56,13 @@ async fn recover(dir: &Path) -> Recovered {
     stratavore_raft::recover_accept_loss(dir, params).await.unwrap()
 }
 
-/// Opens a recovered node and expects the new incarnation, and that it works.
-async fn works_in_incarnation(dir: &Path, n: u64) {
+/// Opens a recovered node, and checks that it has incarnation `n` and accepts proposals.
+async fn assert_works_in_incarnation(dir: &Path, n: u64) {
     let (handle, server) = open(dir).await.unwrap();
     assert_eq!(handle.read(stratavore_model::State::incarnation), n);
     let events = handle.events_after(None, 1000).unwrap();
     assert!(events.iter().any(|event| event.kind == EventKind::ClusterRecovered));
-    done(&handle, create_project("afterwards")).await;
+    propose_ok(&handle, create_project("afterwards")).await;
     assert_eq!(handle.newest_event().unwrap().unwrap().incarnation, n);
     drop(server);
     handle.shutdown().await;
@@ -69,13 +73,13 @@ async fn works_in_incarnation(dir: &Path, n: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p19_a_torn_tail_is_the_end_of_a_crash() {
+async fn p19_a_partial_last_record_is_treated_as_a_crash() {
     let stopped = Stopped::new().await;
     let length = fs::metadata(directory::wal(&stopped.node())).unwrap().len();
     let mut seen = Vec::new();
     for cut in (1..length).step_by(usize::try_from(length / 24).unwrap()) {
         let copy = stopped.fresh_copy();
-        // The crash came before the mark was written again, and state lies behind the log.
+        // Simulate a crash before the mark was updated, with a state that is behind the log.
         directory::restore("high-water-mark", &stopped.before(), &copy);
         directory::restore("state", &stopped.before(), &copy);
         let wal = fs::OpenOptions::new().write(true).open(directory::wal(&copy)).unwrap();
@@ -85,7 +89,7 @@ async fn p19_a_torn_tail_is_the_end_of_a_crash() {
         let expected: Vec<String> = (0..names.len()).map(|n| format!("p{n}")).collect();
         assert_eq!(names, expected, "a prefix, without a hole");
         assert!(names.len() >= 5, "what the mark covers is there");
-        done(&handle, create_project("afterwards")).await;
+        propose_ok(&handle, create_project("afterwards")).await;
         seen.push(names.len());
         drop(server);
         handle.shutdown().await;
@@ -111,7 +115,7 @@ async fn p19_a_cut_that_loses_acknowledged_entries_is_below_the_mark() {
     let recovered = recover(&copy).await;
     assert_eq!(recovered.incarnation, 2);
     assert!(!recovered.dropped.is_empty());
-    works_in_incarnation(&copy, 2).await;
+    assert_works_in_incarnation(&copy, 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -155,8 +159,8 @@ async fn recovery_of_a_damaged_log_keeps_applied_state_and_raises_the_incarnatio
     assert_eq!(project_names(&handle).len(), 10, "applied state was kept");
     drop(server);
     handle.shutdown().await;
-    works_in_incarnation(&copy, 2).await;
-    // Once more: the incarnation only ever rises.
+    assert_works_in_incarnation(&copy, 2).await;
+    // A second recovery raises the incarnation again.
     assert_eq!(recover(&copy).await.incarnation, 3);
 }
 
@@ -182,7 +186,7 @@ async fn a_damaged_or_missing_state_database_is_rebuilt_from_the_log() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_missing_part_is_named() {
+async fn the_error_names_the_missing_file() {
     let stopped = Stopped::new().await;
     for part in ["high-water-mark", "raft-log", "state/ACTIVE"] {
         let copy = stopped.fresh_copy();

@@ -1,9 +1,9 @@
-//! Data directories as a crash would leave them.
+//! Helpers that copy and damage data directories, to simulate crashes and disk faults.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Copies a data directory; the reserve file is made again by whoever opens the copy.
+/// Copies a data directory. It skips the large `reserve` file, which the node recreates when it opens the copy.
 pub(crate) fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for file in fs::read_dir(from).unwrap() {

@@ -1,4 +1,5 @@
-//! A full disk: the node exits with the reason, and nothing acknowledged is lost (P26).
+//! Tests that a node whose disk is full stops with the reason, and loses nothing that it acknowledged (rule P26 in docs/protocol.md). The
+//! reserve is a file that the node deletes to gain space.
 
 use std::fs;
 use std::io::Write;
@@ -6,10 +7,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use crate::cluster::{self, create_project, open};
-use crate::crash::{DIR, child_arguments, said};
-use crate::{done, has_project};
+use crate::crash::{DIR, child_arguments, lines_after_word};
+use crate::{has_project, propose_ok};
 
-/// Runs the proposing child under a shell line that ends in `exec "$@"`.
+/// Runs the child process from `crash.rs` through the shell command `shell`, which must end in `exec "$@"`. Returns its output lines.
 fn run_child(dir: &Path, shell: &str) -> Vec<String> {
     let (program, arguments) = child_arguments();
     let Output { stdout, .. } = Command::new("sh")
@@ -22,14 +23,14 @@ fn run_child(dir: &Path, shell: &str) -> Vec<String> {
     String::from_utf8_lossy(&stdout).lines().map(str::to_owned).collect()
 }
 
-async fn all_acknowledged_are_there(dir: &Path, lines: &[String]) {
-    let acknowledged = said(lines, "acked");
+async fn assert_acknowledged_projects_exist(dir: &Path, lines: &[String]) {
+    let acknowledged = lines_after_word(lines, "acked");
     assert!(!acknowledged.is_empty(), "it worked for a while: {lines:?}");
     let (handle, server) = open(dir).await.unwrap();
     for name in acknowledged {
         assert!(has_project(&handle, name), "{name} was acknowledged");
     }
-    done(&handle, create_project("afterwards")).await;
+    propose_ok(&handle, create_project("afterwards")).await;
     drop(server);
     handle.shutdown().await;
 }
@@ -37,14 +38,14 @@ async fn all_acknowledged_are_there(dir: &Path, lines: &[String]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failed_write_ends_the_node() {
     let dir = tempfile::tempdir().unwrap();
-    cluster::founded(dir.path()).await.shutdown().await;
-    // 512-byte blocks; the signal is ignored so that the write fails instead of killing.
+    cluster::create_and_open(dir.path()).await.shutdown().await;
+    // `ulimit -f` counts 512-byte blocks. SIGXFSZ is ignored, so that a write beyond the limit fails instead of killing the process.
     let lines = run_child(dir.path(), "trap '' XFSZ; ulimit -f 600; exec \"$@\"");
-    assert_eq!(said(&lines, "fatal").len(), 1, "{:?}", lines.last());
-    all_acknowledged_are_there(dir.path(), &lines).await;
+    assert_eq!(lines_after_word(&lines, "fatal").len(), 1, "{:?}", lines.last());
+    assert_acknowledged_projects_exist(dir.path(), &lines).await;
 }
 
-/// A small file system of its own, unmounted at the end.
+/// A small tmpfs, which is unmounted on drop.
 struct Mount(PathBuf);
 
 impl Mount {
@@ -78,8 +79,8 @@ async fn p26_the_reserve_is_freed_on_a_full_disk_and_the_node_starts_again() {
         return;
     };
     let node = mount.0.join("node");
-    let handle = cluster::founded(&node).await;
-    done(&handle, create_project("before")).await;
+    let handle = cluster::create_and_open(&node).await;
+    propose_ok(&handle, create_project("before")).await;
     assert!(handle.metrics().reserve_present);
     fill(&mount.0.join("filler"));
     let mut acknowledged = vec!["before".to_owned()];
@@ -106,13 +107,13 @@ async fn p26_the_reserve_is_freed_on_a_full_disk_and_the_node_starts_again() {
     assert!(!node.join("reserve").exists());
     handle.shutdown().await;
 
-    // Still full but for the reserve: the node opens, knows everything, and takes a little more.
+    // Only the space of the reserve is free. That is enough for the node to open, with all its data, and to accept another write.
     let (handle, server) = open(&node).await.unwrap();
     assert!(!handle.metrics().reserve_present);
     for name in &acknowledged {
         assert!(has_project(&handle, name), "{name} was acknowledged");
     }
-    done(&handle, create_project("afterwards")).await;
+    propose_ok(&handle, create_project("afterwards")).await;
     drop(server);
     handle.shutdown().await;
     drop(mount);

@@ -1,6 +1,6 @@
 //! Black-box tests of one node: restarts, damage, crashes.
 
-// clippy exempts #[test] functions only, not what they call; a panic here is a failed test.
+// `allow-unwrap-in-tests` does not cover helper functions, and a panic in one of them just fails the test.
 #![allow(clippy::unwrap_used)]
 
 #[path = "../cluster/mod.rs"]
@@ -14,18 +14,18 @@ mod restart;
 use stratavore_model::{Entry, ProjectName, Reply};
 use stratavore_raft::Handle;
 
-/// Proposes and expects success.
-async fn done(handle: &Handle, entry: Entry) -> Reply {
+/// Proposes an entry, asserts that it is not refused, and waits until its changes are stored.
+async fn propose_ok(handle: &Handle, entry: Entry) -> Reply {
     let applied = handle.propose(entry).await.unwrap();
     assert!(applied.reply.rejected().is_none(), "{:?}", applied.reply);
-    // Events are read from the rows, which are stored after the answer.
+    // Events are read from the database, which is written after the reply is sent.
     handle.applied().wait_for(|index| *index >= applied.index).await.unwrap();
     applied.reply
 }
 
 async fn create_projects(handle: &Handle, names: impl IntoIterator<Item = String>) {
     for name in names {
-        done(handle, cluster::create_project(&name)).await;
+        propose_ok(handle, cluster::create_project(&name)).await;
     }
 }
 

@@ -9,8 +9,8 @@ use stratavore_model::{
 };
 use stratavore_raft::{ENTRY_BYTES_MAX, EventError, OpenError, ProposeError, Role};
 
-use crate::cluster::{self, NODE, create_project, founded, open, open_params, set_quota};
-use crate::{create_projects, directory, done, has_project, project_names};
+use crate::cluster::{self, NODE, create_and_open, create_project, open, open_params, set_quota};
+use crate::{create_projects, directory, has_project, project_names, propose_ok};
 
 fn launch(id: RunnerId) -> Entry {
     let spec = RunnerSpec { command: vec!["/bin/true".into()], ..RunnerSpec::default() };
@@ -36,10 +36,10 @@ fn names(count: usize) -> impl Iterator<Item = String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn everything_acknowledged_is_there_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
-    let handle = founded(dir.path()).await;
+    let handle = create_and_open(dir.path()).await;
     create_projects(&handle, names(20)).await;
     let runner = RunnerId::from_random([5; 10]);
-    done(&handle, launch(runner)).await;
+    propose_ok(&handle, launch(runner)).await;
     let before = (
         handle.digest().1,
         project_names(&handle),
@@ -58,7 +58,7 @@ async fn everything_acknowledged_is_there_after_a_restart() {
         handle.runner_events(runner, 10).unwrap(),
     );
     assert_eq!(before, after);
-    // A new process is a new leader: what it decided before died with it (P7).
+    // A restarted leader must take a new term, which invalidates the pending decisions of the old process (rule P7 in docs/protocol.md).
     assert!(handle.metrics().term > term);
     assert!(*handle.applied().borrow() > index, "the new leader's first entry was applied");
     drop(server);
@@ -70,19 +70,19 @@ async fn applying_the_log_again_gives_the_same_state() {
     let dir = tempfile::tempdir().unwrap();
     let node = dir.path().join("node");
     let old = dir.path().join("old");
-    let handle = founded(&node).await;
+    let handle = create_and_open(&node).await;
     create_projects(&handle, names(5)).await;
     handle.shutdown().await;
     directory::copy(&node, &old);
 
     let (handle, server) = open(&node).await.unwrap();
     create_projects(&handle, (5..30).map(|n| format!("p{n}"))).await;
-    done(&handle, launch(RunnerId::from_random([6; 10]))).await;
+    propose_ok(&handle, launch(RunnerId::from_random([6; 10]))).await;
     let before = (handle.digest().1, handle.events_after(None, 1000).unwrap());
     drop(server);
     handle.shutdown().await;
 
-    // As after a power loss: the state database is behind the log, and behind events it had written.
+    // Simulate a power loss that has discarded the newest rows and events of the state database, but not the log.
     directory::restore("state", &old, &node);
     let (handle, _server) = open(&node).await.unwrap();
     assert_eq!(before, (handle.digest().1, handle.events_after(None, 1000).unwrap()));
@@ -92,8 +92,8 @@ async fn applying_the_log_again_gives_the_same_state() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p19_concurrent_proposals_share_syncs() {
     let dir = tempfile::tempdir().unwrap();
-    let handle = founded(dir.path()).await;
-    done(&handle, create_project("p0")).await;
+    let handle = create_and_open(dir.path()).await;
+    propose_ok(&handle, create_project("p0")).await;
     let syncs = |handle: &stratavore_raft::Handle| handle.metrics().sync_latency.count;
     let before = syncs(&handle);
     let all = join_all((0..500).map(|n| handle.propose(set_quota("p0", 1 + n % 50)))).await;
@@ -107,11 +107,11 @@ async fn p19_concurrent_proposals_share_syncs() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watchers_see_what_a_batch_touched() {
     let dir = tempfile::tempdir().unwrap();
-    let handle = founded(dir.path()).await;
+    let handle = create_and_open(dir.path()).await;
     let leadership = *handle.leadership().borrow();
     assert_eq!((leadership.leader, leadership.me), (Some(NODE), true));
     assert_eq!(handle.metrics().role, Role::Leader);
-    done(&handle, create_project("p0")).await;
+    propose_ok(&handle, create_project("p0")).await;
 
     let mut changes = handle.changes();
     let runner = RunnerId::from_random([7; 10]);
@@ -145,9 +145,9 @@ async fn watchers_see_what_a_batch_touched() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn refusals_are_answers_and_change_nothing() {
+async fn a_refusal_is_a_reply_and_an_oversized_entry_is_an_error() {
     let dir = tempfile::tempdir().unwrap();
-    let handle = founded(dir.path()).await;
+    let handle = create_and_open(dir.path()).await;
     let refused = handle.propose(set_quota("absent", 3)).await.unwrap();
     assert_eq!(refused.reply.rejected().unwrap().code, Code::ProjectNotFound);
     // A refused user request leaves an event; a refused internal request leaves nothing.
@@ -162,15 +162,15 @@ async fn refusals_are_answers_and_change_nothing() {
         Err(ProposeError::TooLarge { bytes, max }) => assert!(bytes > max && max == ENTRY_BYTES_MAX),
         other => panic!("{other:?}"),
     }
-    assert!(matches!(done(&handle, create_project("p0")).await, Reply::Project(_)));
+    assert!(matches!(propose_ok(&handle, create_project("p0")).await, Reply::Project(_)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_directory_in_use_or_of_another_is_refused() {
+async fn a_directory_in_use_or_of_another_node_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let node = dir.path().join("node");
     assert!(matches!(open(&node).await, Err(OpenError::NotInitialized { .. })));
-    let handle = founded(&node).await;
+    let handle = create_and_open(&node).await;
     assert!(matches!(open(&node).await, Err(OpenError::Locked { .. })));
     let again = stratavore_raft::bootstrap(&node, cluster::bootstrap_params()).await;
     assert!(matches!(again, Err(OpenError::AlreadyInitialized { .. })));
@@ -194,7 +194,7 @@ async fn a_refused_first_entry_leaves_an_empty_directory() {
     let error = stratavore_raft::bootstrap(dir.path(), params).await.unwrap_err();
     assert!(matches!(error, OpenError::Core(_)), "{error}");
     assert!(is_empty(dir.path()));
-    founded(dir.path()).await;
+    create_and_open(dir.path()).await;
 }
 
 fn is_empty(dir: &Path) -> bool {
@@ -204,22 +204,22 @@ fn is_empty(dir: &Path) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p16_trimmed_events_are_gone_and_a_late_reader_is_told() {
     let dir = tempfile::tempdir().unwrap();
-    let handle = founded(dir.path()).await;
-    done(&handle, create_project("p0")).await;
+    let handle = create_and_open(dir.path()).await;
+    propose_ok(&handle, create_project("p0")).await;
     let runner = RunnerId::from_random([8; 10]);
-    done(&handle, launch(runner)).await;
-    // Events are cut in whole segments of 1024.
+    propose_ok(&handle, launch(runner)).await;
+    // Events are trimmed in whole segments of 1024.
     join_all((0..2500).map(|n| handle.propose(set_quota("p0", 1 + n % 50)))).await;
     let first = handle.oldest_event().unwrap().unwrap();
     let count = all_events(&handle).len();
     let trim = Trim { elapsed_ms: 0, events: EventRetention { age_ms: 0, count: 1000, bytes: 0 } };
     let entry = Entry { actor: Actor::System, command: Command::Trim(trim), ..create_project("p0") };
-    done(&handle, entry).await;
+    propose_ok(&handle, entry).await;
 
     let oldest = handle.oldest_event().unwrap().unwrap();
     assert!(oldest > first);
     match handle.events_after(Some(first), 10) {
-        Err(EventError::Trimmed { oldest: told }) => assert_eq!(told, oldest),
+        Err(EventError::Trimmed { oldest: reported }) => assert_eq!(reported, oldest),
         other => panic!("{other:?}"),
     }
     let cut = handle.events_cut_upto().unwrap().unwrap();
@@ -249,7 +249,7 @@ fn all_events(handle: &stratavore_raft::Handle) -> Vec<EventId> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p22_a_program_older_than_the_finalized_version_opens_nothing() {
+async fn p22_a_program_older_than_the_cluster_version_refuses_to_open() {
     let dir = tempfile::tempdir().unwrap();
     let newer = stratavore_model::COMMAND_VERSION + 1;
     let mut params = cluster::bootstrap_params();

@@ -1,4 +1,5 @@
-//! One peer's stream of forwarded requests.
+//! The task that sends forwarded proposals and reads to one peer, the presumed leader. It opens a gRPC stream, packs waiting requests
+//! into messages (frames), and matches the answers to the requests by id.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,15 +12,16 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use super::{ForwardResult, Item};
+use super::{ForwardResult, QueuedRequest};
 use crate::network::client::Client;
 
-/// Maximum requests and bytes per frame: what one sync of the leader's log covers anyway, and small compared with the largest message.
+/// Maximum requests and bytes per frame. One sync of the leader's log covers about this much, and it is far below the size limit of a
+/// message.
 const FRAME_ITEMS_MAX: usize = 512;
 const FRAME_BYTES_MAX: usize = 2 << 20;
 
 /// Frames buffered for the network.
-const FRAMES_AHEAD: usize = 4;
+const FRAMES_BUFFERED: usize = 4;
 
 /// Opening a stream includes connecting and handshakes; a leader that takes longer counts as unavailable.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -27,34 +29,40 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause after a stream could not be opened, so that a dead peer is not dialled in a loop.
 const OPEN_PAUSE: Duration = Duration::from_millis(50);
 
-/// Reports that a stream to `node` broke or cannot be reopened.
-pub(super) struct Lost {
+/// Tells the failure detector that the stream to `node` broke or cannot be reopened.
+pub(super) struct StreamLossNotifier {
     pub(super) node: NodeId,
     pub(super) to: mpsc::Sender<NodeId>,
 }
 
-impl Lost {
-    /// A full queue already carries the same news.
-    fn tell(&self) {
+impl StreamLossNotifier {
+    /// Ignores a full channel, because the failure detector then has enough reports to act on.
+    fn notify(&self) {
         self.to.try_send(self.node).ok();
     }
 }
 
-/// Serves the queue until the link is dropped.
-pub(super) async fn run(mut client: Client, me: NodeId, mut queue: mpsc::Receiver<Item>, lost: Lost) {
+/// Sends the queued requests until the queue is closed, and reopens the stream whenever it breaks.
+pub(super) async fn run(
+    mut client: Client,
+    me: NodeId,
+    mut queue: mpsc::Receiver<QueuedRequest>,
+    notifier: StreamLossNotifier,
+) {
     let mut batch = Vec::new();
-    // If the peer never answered here, the address may be wrong: a leader that has moved is heard from before its new address is known.
-    let mut was_there = false;
-    while take(&mut queue, &mut batch).await {
-        match Exchange::open(&mut client, me).await {
-            Ok(exchange) => {
-                was_there = true;
-                exchange.run(&mut queue, &mut batch).await;
-                lost.tell();
+    // A failure to connect is reported only after an earlier success. Before that the address may be outdated: a leader that has moved
+    // can send heartbeats before this node learns its new address.
+    let mut was_connected = false;
+    while fill_batch(&mut queue, &mut batch).await {
+        match ForwardStream::open(&mut client, me).await {
+            Ok(stream) => {
+                was_connected = true;
+                stream.run(&mut queue, &mut batch).await;
+                notifier.notify();
             }
             Err(reason) => {
-                if was_there {
-                    lost.tell();
+                if was_connected {
+                    notifier.notify();
                 }
                 for item in batch.drain(..) {
                     answer(item.into_answer(), ForwardResult::NotSent(reason.clone()));
@@ -65,28 +73,29 @@ pub(super) async fn run(mut client: Client, me: NodeId, mut queue: mpsc::Receive
     }
 }
 
-/// Waits for a request and takes whatever else is there; false when the link is closed.
-async fn take(queue: &mut mpsc::Receiver<Item>, batch: &mut Vec<Item>) -> bool {
+/// If `batch` is empty, waits for a request and moves all queued requests into it. Returns false once the queue is closed.
+async fn fill_batch(queue: &mut mpsc::Receiver<QueuedRequest>, batch: &mut Vec<QueuedRequest>) -> bool {
     !batch.is_empty() || queue.recv_many(batch, FRAME_ITEMS_MAX).await > 0
 }
 
-/// A caller that gave up waiting does not need the answer.
+/// Ignores a closed channel, because that caller has stopped waiting.
 fn answer(to: oneshot::Sender<ForwardResult>, answer: ForwardResult) {
     drop(to.send(answer));
 }
 
-struct Exchange {
+struct ForwardStream {
     me: NodeId,
     frames: mpsc::Sender<pb::ForwardRequest>,
     answers: Streaming<pb::ForwardResponse>,
     next_id: u64,
+    /// The callers that wait for an answer, by request id.
     sent: BTreeMap<u64, Vec<oneshot::Sender<ForwardResult>>>,
 }
 
-impl Exchange {
-    /// Opens the stream before anything is put into it, so that a failure here means "never sent".
+impl ForwardStream {
+    /// Opens the stream before any request is sent, so that after a failure here all requests are known to be unsent.
     async fn open(client: &mut Client, me: NodeId) -> Result<Self, String> {
-        let (frames, receiver) = mpsc::channel(FRAMES_AHEAD);
+        let (frames, receiver) = mpsc::channel(FRAMES_BUFFERED);
         let call = client.forward(ReceiverStream::new(receiver));
         match tokio::time::timeout(OPEN_TIMEOUT, call).await {
             Ok(Ok(response)) => {
@@ -97,8 +106,9 @@ impl Exchange {
         }
     }
 
-    /// Runs until the stream or the link ends. Requests unanswered by then have an unknown outcome; `batch` was not sent.
-    async fn run(mut self, queue: &mut mpsc::Receiver<Item>, batch: &mut Vec<Item>) {
+    /// Runs until the stream ends or the queue is closed. Requests that were sent but not answered by then have an unknown outcome.
+    /// Unsent requests remain in `batch`.
+    async fn run(mut self, queue: &mut mpsc::Receiver<QueuedRequest>, batch: &mut Vec<QueuedRequest>) {
         let reason = loop {
             tokio::select! {
                 permit = self.frames.clone().reserve_owned(), if !batch.is_empty() => match permit {
@@ -109,7 +119,7 @@ impl Exchange {
                     break "this node is stopping".to_string();
                 },
                 answers = self.answers.message() => match answers {
-                    Ok(Some(answers)) => answers.outcomes.into_iter().for_each(|outcome| self.settle(outcome)),
+                    Ok(Some(answers)) => answers.outcomes.into_iter().for_each(|outcome| self.deliver_outcome(outcome)),
                     Ok(None) => break "the leader ended the stream".to_string(),
                     Err(status) => break format!("the stream to the leader was lost: {}", status.message()),
                 },
@@ -120,55 +130,55 @@ impl Exchange {
         }
     }
 
-    /// The next frame of the batch; all its reads share one round.
-    fn frame(&mut self, batch: &mut Vec<Item>) -> pb::ForwardRequest {
+    /// Moves requests from `batch` into the next frame. All reads in a frame share one id, and so one confirmation by the leader.
+    fn frame(&mut self, batch: &mut Vec<QueuedRequest>) -> pb::ForwardRequest {
         let mut frame = pb::ForwardRequest { node_id: self.me.0, ..pb::ForwardRequest::default() };
         let mut bytes = 0;
         let mut readers = Vec::new();
-        let fits = batch.iter().position(|item| {
-            if let Item::Propose(entry, _) = item {
+        let first_excess = batch.iter().position(|item| {
+            if let QueuedRequest::Propose(entry, _) = item {
                 bytes += entry.len();
             }
             bytes > FRAME_BYTES_MAX
         });
-        // One entry always fits: it is smaller than a frame.
-        let upto = fits.unwrap_or(batch.len()).max(1);
-        for item in batch.drain(..upto) {
+        // A single entry always fits, because the size limit of an entry is below that of a frame.
+        let count = first_excess.unwrap_or(batch.len()).max(1);
+        for item in batch.drain(..count) {
             match item {
                 // The caller gave up before the request was sent, so skip it.
-                Item::Propose(_, answer) | Item::Read(answer) if answer.is_closed() => {}
-                Item::Propose(entry, answer) => {
-                    let id = self.take_id(vec![answer]);
+                QueuedRequest::Propose(_, answer) | QueuedRequest::Read(answer) if answer.is_closed() => {}
+                QueuedRequest::Propose(entry, answer) => {
+                    let id = self.register_waiters(vec![answer]);
                     frame.entries.push(pb::ForwardedEntry { id, entry });
                 }
-                Item::Read(answer) => readers.push(answer),
+                QueuedRequest::Read(answer) => readers.push(answer),
             }
         }
         if !readers.is_empty() {
-            let id = self.take_id(readers);
+            let id = self.register_waiters(readers);
             frame.reads.push(id);
         }
         frame
     }
 
-    fn take_id(&mut self, waiters: Vec<oneshot::Sender<ForwardResult>>) -> u64 {
+    fn register_waiters(&mut self, waiters: Vec<oneshot::Sender<ForwardResult>>) -> u64 {
         let id = self.next_id;
         self.next_id += 1;
         self.sent.insert(id, waiters);
         id
     }
 
-    fn settle(&mut self, outcome: pb::ForwardOutcome) {
+    fn deliver_outcome(&mut self, outcome: pb::ForwardOutcome) {
         let Some(waiters) = self.sent.remove(&outcome.id) else {
             return tracing::warn!(id = outcome.id, "an answer without a matching request");
         };
         for waiter in waiters {
-            answer(waiter, load(outcome.outcome.clone()));
+            answer(waiter, result_from_pb(outcome.outcome.clone()));
         }
     }
 }
 
-fn load(outcome: Option<Outcome>) -> ForwardResult {
+fn result_from_pb(outcome: Option<Outcome>) -> ForwardResult {
     match outcome {
         Some(Outcome::Applied(pb::ForwardApplied { index, term })) => ForwardResult::Applied { index, term },
         Some(Outcome::Read(pb::ForwardRead { index, member })) => ForwardResult::Read { index, member },

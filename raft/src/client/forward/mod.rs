@@ -1,5 +1,5 @@
-//! Forwards proposals and reads from a non-leader to the leader: one open stream per peer, many requests per frame, answers matched by
-//! id.
+//! Forwards proposals and reads from a follower or learner to the leader. There is one open stream per peer. Each message on it (a frame)
+//! carries many requests, and answers are matched to requests by id.
 //!
 //! A request that was never sent may be retried elsewhere. One that was sent and not answered has an unknown outcome: the entry may be
 //! in the leader's log.
@@ -22,18 +22,19 @@ use crate::types::Member;
 /// Requests waiting to be put into a frame, per peer. A full queue makes callers wait.
 const QUEUE_MAX: usize = 4096;
 
-/// The outcome of a request.
+/// The outcome of a forwarded request.
 #[derive(Debug)]
 pub(crate) enum ForwardResult {
-    /// Committed, and applied by the leader.
+    /// The entry is committed, and the leader has applied it.
     Applied { index: u64, term: u64 },
-    /// A node that has applied `index` has seen everything committed before the request.
+    /// A node that has applied `index` has seen everything committed before the request. `member` is false if the asking node is no
+    /// longer in the cluster.
     Read { index: u64, member: bool },
     /// The peer does not lead; nothing was written.
     NotLeader { leader: Option<NodeId> },
-    /// It never left this node.
+    /// The request was never sent.
     NotSent(String),
-    /// It left this node, and the outcome is unknown.
+    /// The request was sent, and its outcome is unknown.
     Unknown(String),
     /// Nothing was written, and another try will not help.
     Refused(String),
@@ -41,14 +42,14 @@ pub(crate) enum ForwardResult {
     Unavailable(String),
 }
 
-/// One request on its way to the task that owns the stream.
+/// A request for the task that owns the stream, with the channel for its result.
 #[derive(Debug)]
-enum Item {
+enum QueuedRequest {
     Propose(Bytes, oneshot::Sender<ForwardResult>),
     Read(oneshot::Sender<ForwardResult>),
 }
 
-impl Item {
+impl QueuedRequest {
     fn into_answer(self) -> oneshot::Sender<ForwardResult> {
         match self {
             Self::Propose(_, answer) | Self::Read(answer) => answer,
@@ -56,9 +57,10 @@ impl Item {
     }
 }
 
+/// The task that serves the stream to one peer, and its queue.
 struct Link {
     address: String,
-    queue: mpsc::Sender<Item>,
+    queue: mpsc::Sender<QueuedRequest>,
     task: AbortHandle,
 }
 
@@ -72,14 +74,14 @@ impl Drop for Link {
 pub(crate) struct Forwarder {
     network: Network,
     me: NodeId,
-    /// Receives the nodes to which a stream broke.
-    lost: mpsc::Sender<NodeId>,
+    /// Tells the failure detector to which node a stream broke.
+    broken_streams: mpsc::Sender<NodeId>,
     links: Mutex<BTreeMap<NodeId, Link>>,
 }
 
 impl Forwarder {
-    pub(crate) fn new(network: Network, me: NodeId, lost: mpsc::Sender<NodeId>) -> Self {
-        Self { network, me, lost, links: Mutex::default() }
+    pub(crate) fn new(network: Network, me: NodeId, broken_streams: mpsc::Sender<NodeId>) -> Self {
+        Self { network, me, broken_streams, links: Mutex::default() }
     }
 
     pub(crate) fn network(&self) -> &Network {
@@ -90,8 +92,8 @@ impl Forwarder {
         self.links.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The queue of the stream to `node`, which is expected at `member`'s address.
-    fn queue(&self, node: NodeId, member: &Member) -> mpsc::Sender<Item> {
+    /// Returns the queue of the stream to `node`. Starts a new task if there is none for the address in `member`.
+    fn queue(&self, node: NodeId, member: &Member) -> mpsc::Sender<QueuedRequest> {
         let mut links = self.links();
         if let Some(link) = links.get(&node)
             && link.address == member.raft_address
@@ -101,18 +103,18 @@ impl Forwarder {
         }
         let (queue, items) = mpsc::channel(QUEUE_MAX);
         let client = self.network.client(node.0, &member.raft_address);
-        let lost = link::Lost { node, to: self.lost.clone() };
-        let task = tokio::spawn(link::run(client, self.me, items, lost)).abort_handle();
+        let notifier = link::StreamLossNotifier { node, to: self.broken_streams.clone() };
+        let task = tokio::spawn(link::run(client, self.me, items, notifier)).abort_handle();
         // A peer that moved is dialled at its new address; requests on the old stream have an unknown outcome.
         links.insert(node, Link { address: member.raft_address.clone(), queue: queue.clone(), task });
         queue
     }
 
-    async fn ask(
+    async fn send_request(
         &self,
         node: NodeId,
         member: &Member,
-        item: impl FnOnce(oneshot::Sender<ForwardResult>) -> Item,
+        item: impl FnOnce(oneshot::Sender<ForwardResult>) -> QueuedRequest,
     ) -> ForwardResult {
         let queue = self.queue(node, member);
         let (sender, answer) = oneshot::channel();
@@ -124,11 +126,11 @@ impl Forwarder {
 
     /// Asks `node` to write an encoded entry.
     pub(crate) async fn propose(&self, node: NodeId, member: &Member, entry: Bytes) -> ForwardResult {
-        self.ask(node, member, |answer| Item::Propose(entry, answer)).await
+        self.send_request(node, member, |answer| QueuedRequest::Propose(entry, answer)).await
     }
 
     /// Asks `node` to confirm that it leads.
     pub(crate) async fn read(&self, node: NodeId, member: &Member) -> ForwardResult {
-        self.ask(node, member, Item::Read).await
+        self.send_request(node, member, QueuedRequest::Read).await
     }
 }

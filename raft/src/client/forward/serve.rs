@@ -1,8 +1,8 @@
-//! The leader's end of a forward stream.
+//! The leader's end of a stream over which another node forwards proposals and reads.
 //!
-//! A node forwards requests from itself, from the hosts and users connected to it, and from nodes that report their address to it. Apply
-//! checks whether those actors exist and are authorized, as it does for the leader's own entries. The cluster's own decisions come from
-//! the leader's loops and never over a stream.
+//! Every entry names an actor: the user, host or node on whose behalf it is made. A node may forward entries for itself, for hosts and
+//! users, and for another node that reports a new address through it. Whether the actor exists and is authorized is checked later, when
+//! the entry is applied. Entries of `Actor::System` come only from the leader's own background tasks, so they are refused here.
 
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -21,25 +21,25 @@ use crate::error::{ProposeError, ReadError};
 use crate::record::{decode_entry, encode_entry};
 use crate::types::Command;
 
-/// Requests of one stream in flight: as many as one node may have waiting, and its reads. A peer that sends more is
-/// read more slowly.
+/// Maximum unanswered requests per stream: enough for all proposals that one node may have waiting, plus its reads. At the limit, the
+/// leader stops reading from the stream.
 const IN_FLIGHT_MAX: usize = 8192;
 
-/// Answers of one frame.
+/// Maximum answers per response message.
 const ANSWERS_MAX: usize = 1024;
 
-/// Frames of answers buffered for the network.
-pub(crate) const ANSWERS_AHEAD: usize = 16;
+/// Response messages buffered for the network.
+pub(crate) const ANSWERS_BUFFERED: usize = 16;
 
-/// Which node a connection to the raft port belongs to, as its certificate says: an extension of the request.
+/// The node that opened a connection to the raft port, according to its certificate. The TLS layer stores it in the request's extensions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Caller(pub NodeId);
 
 type Answers = mpsc::Sender<Result<pb::ForwardResponse, Status>>;
 type Pending = FuturesUnordered<BoxFuture<'static, pb::ForwardOutcome>>;
 
-/// Serves one stream until the peer ends it. Entries then in flight stay in the log, and their answers are dropped. Without a `caller`,
-/// on a port without certificates, the sender named in each frame is trusted.
+/// Serves one stream until the peer ends it. Entries that are in flight at that time stay in the log, and their answers are dropped.
+/// `caller` is `None` on a port without certificates; the node id in each frame is then trusted.
 pub(crate) async fn run(
     core: Core,
     caller: Option<Caller>,
@@ -52,7 +52,7 @@ pub(crate) async fn run(
             frame = frames.message(), if pending.len() < IN_FLIGHT_MAX => match frame {
                 Ok(Some(frame)) => {
                     let Caller(from) = caller.unwrap_or(Caller(NodeId(frame.node_id)));
-                    begin(&core, from, frame, &pending);
+                    start_requests(&core, from, frame, &pending);
                 }
                 Ok(None) => return,
                 Err(status) => return tracing::debug!(%status, "a forward stream broke off"),
@@ -72,7 +72,7 @@ pub(crate) async fn run(
     }
 }
 
-fn begin(core: &Core, from: NodeId, frame: pb::ForwardRequest, pending: &Pending) {
+fn start_requests(core: &Core, from: NodeId, frame: pb::ForwardRequest, pending: &Pending) {
     for pb::ForwardedEntry { id, entry } in frame.entries {
         let core = core.clone();
         let outcome = async move { Some(write(&core, from, entry).await) };
@@ -86,7 +86,7 @@ fn begin(core: &Core, from: NodeId, frame: pb::ForwardRequest, pending: &Pending
 }
 
 async fn write(core: &Core, from: NodeId, bytes: bytes::Bytes) -> Outcome {
-    let command = match load(core, from, bytes) {
+    let command = match validate_and_stamp(core, from, bytes) {
         Ok(command) => command,
         Err(reason) => return Outcome::Refused(reason),
     };
@@ -96,22 +96,23 @@ async fn write(core: &Core, from: NodeId, bytes: bytes::Bytes) -> Outcome {
             term: written.id.committed_leader_id().term,
         }),
         Err(ProposeError::NotLeader { leader }) => not_leader(leader),
-        // A core that is shutting down may already have written it.
+        // Any other error, such as a shutdown, may have come after the entry was written.
         Err(error) => Outcome::Unknown(error.to_string()),
     }
 }
 
-/// An entry that this node cannot read must not enter the log: it would stop every node (P22).
-fn load(core: &Core, from: NodeId, bytes: bytes::Bytes) -> Result<Command, String> {
+/// Checks a forwarded entry and gives it the leader's time. An entry that this node cannot decode must not enter the log, because a node
+/// stops when it has to apply an unknown command (rule P22 in docs/protocol.md).
+fn validate_and_stamp(core: &Core, from: NodeId, bytes: bytes::Bytes) -> Result<Command, String> {
     if bytes.len() > ENTRY_BYTES_MAX {
         return Err(format!("the command has {} bytes, at most {ENTRY_BYTES_MAX} are allowed", bytes.len()));
     }
     let mut entry = decode_entry(bytes.clone()).map_err(|error| {
         format!("the leader cannot read the command: {error}; upgrade every node before using it")
     })?;
-    check(from, &entry)?;
-    // P4: time is the leader's.
-    let bytes = match core.stamp() {
+    check_sender(from, &entry)?;
+    // Only the leader's time may enter the state (rule P4).
+    let bytes = match core.clock_time() {
         Some(now) => {
             stamp(&mut entry, Some(now));
             encode_entry(&entry)
@@ -122,18 +123,20 @@ fn load(core: &Core, from: NodeId, bytes: bytes::Bytes) -> Result<Command, Strin
 }
 
 /// Whether node `from` may forward this entry.
-fn check(from: NodeId, entry: &Entry) -> Result<(), String> {
+fn check_sender(from: NodeId, entry: &Entry) -> Result<(), String> {
     if entry.term.is_some() {
         return Err("an entry that names a term can only be proposed by the leader of that term".into());
     }
-    let may = match (&entry.command, &entry.actor) {
-        // Nodes batch reports. The batch itself does nothing, so its actor does not matter.
-        (model::Command::Batch(parts), _) => return parts.iter().try_for_each(|part| check(from, part)),
+    let is_allowed = match (&entry.command, &entry.actor) {
+        // Nodes forward the reports of hosts in batches. A batch has no effect of its own, so only the actors of its parts are checked.
+        (model::Command::Batch(parts), _) => {
+            return parts.iter().try_for_each(|part| check_sender(from, part));
+        }
         (_, Actor::System) => false,
         (model::Command::SetNodeAddress(_), Actor::Node(_)) | (_, Actor::Host(_) | Actor::User(_)) => true,
         (_, Actor::Node(node)) => *node == from,
     };
-    if may {
+    if is_allowed {
         return Ok(());
     }
     Err(format!("node {from} may not speak for {}, it brought {}", entry.actor, entry.command.name()))
@@ -142,7 +145,7 @@ fn check(from: NodeId, entry: &Entry) -> Result<(), String> {
 async fn read(core: &Core, from: NodeId) -> Outcome {
     let confirmed = async {
         let index = core.read_index().await?;
-        // Checked after the round: a node that was deposed long ago must not answer about membership.
+        // Membership is checked after the quorum has confirmed this leader, because a deposed leader's membership may be outdated.
         Ok::<_, ReadError>(pb::ForwardRead { index, member: core.is_member(from.0).await? })
     };
     match confirmed.await {
@@ -166,7 +169,7 @@ mod tests {
 
     const FROM: NodeId = NodeId(2);
 
-    fn note(node: u64) -> Entry {
+    fn node_note(node: u64) -> Entry {
         let note = NoteNode { node: NodeId(node), what: NodeNote::Quarantined, text: String::new() };
         entry(Actor::Node(NodeId(node)), Command::NoteNode(note))
     }
@@ -182,22 +185,25 @@ mod tests {
     }
 
     #[test]
-    fn a_node_brings_what_it_has_heard() {
+    fn a_node_may_forward_for_itself_hosts_users_and_a_node_that_moved() {
         let (addresses, version) = (model::NodeAddresses::default(), String::new());
         let moved = SetNodeAddress { node: NodeId(3), addresses, version, max_version: 1 };
         let moved = entry(Actor::Node(NodeId(3)), Command::SetNodeAddress(moved));
-        for heard in [note(2), moved, report(), project(1), batch(vec![report(), project(1)])] {
-            assert_eq!(check(FROM, &heard), Ok(()), "{heard:?}");
+        for allowed in [node_note(2), moved, report(), project(1), batch(vec![report(), project(1)])] {
+            assert_eq!(check_sender(FROM, &allowed), Ok(()), "{allowed:?}");
         }
     }
 
     #[test]
-    fn a_node_speaks_neither_for_the_cluster_nor_for_another_node() {
-        let decided = entry(Actor::System, Command::SetMaintenance(SetMaintenance { for_ms: 0 }));
-        let pinned = Entry { term: Some(1), ..project(1) };
-        for wrong in [decided, note(3), pinned] {
-            assert!(check(FROM, &wrong).is_err(), "{wrong:?}");
-            assert!(check(FROM, &batch(vec![report(), wrong.clone()])).is_err(), "{wrong:?} among others");
+    fn a_node_may_not_forward_system_entries_term_bound_entries_or_notes_of_other_nodes() {
+        let system_entry = entry(Actor::System, Command::SetMaintenance(SetMaintenance { for_ms: 0 }));
+        let term_bound = Entry { term: Some(1), ..project(1) };
+        for refused in [system_entry, node_note(3), term_bound] {
+            assert!(check_sender(FROM, &refused).is_err(), "{refused:?}");
+            assert!(
+                check_sender(FROM, &batch(vec![report(), refused.clone()])).is_err(),
+                "{refused:?} among others"
+            );
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A channel with every field set.
+//! Sample data for the round-trip test: a notification channel with every field set to an arbitrary value.
 
 use stratavore_model::channel::{
     ChannelRecord, Cursor, Destination, Disclosure, Failure, Preferences, Priority, Progress, QuietHours,

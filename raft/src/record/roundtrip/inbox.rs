@@ -1,4 +1,5 @@
-//! A question with all its parts, and a policy.
+//! Sample data for the round-trip test: a question that an agent program has asked a person, and a policy that answers such questions
+//! automatically. Every field is set to an arbitrary value.
 
 use stratavore_model::inbox::{Answer, Asked, Closed, PolicyRecord, QuestionRecord};
 use stratavore_model::{Actor, Epoch, HostId, Millis, Row};

@@ -1,4 +1,4 @@
-//! A person with roles, and a schedule of theirs.
+//! Sample data for the round-trip test: a user with roles, and a schedule (a launch at set times) created by that user.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Constraints of a launch, and the commands that they rest on.
+//! Sample placement constraints for the round-trip tests, and a test of the commands that set a host's taints and resources.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ pub(super) fn constraints() -> Arc<Constraints> {
 }
 
 #[test]
-fn taints_and_resources_come_back() {
+fn taint_and_resource_commands_round_trip() {
     let taint = TaintHost { host: "h".into(), add: vec!["a".into()], remove: vec!["b".into()] };
     let set = SetResources { host: "h".into(), amounts: [("gpu".into(), 0), ("tpu".into(), 9)].into() };
     for entry in [Command::TaintHost(taint), Command::SetResources(set)].map(entry) {

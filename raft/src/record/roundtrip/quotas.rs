@@ -1,4 +1,4 @@
-//! A project with its quotas and its file.
+//! Sample data for the round-trip tests: a project, its quotas, and the settings from its `.stratavore.yaml` file.
 
 use stratavore_model::command::{CreateProject, SetResourceQuotas};
 use stratavore_model::{Command, Millis, ProjectFile, ProjectRecord, Quotas, Row};

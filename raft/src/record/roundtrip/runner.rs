@@ -1,4 +1,4 @@
-//! Rows of runners.
+//! Sample rows of runners for the round-trip tests. The values are arbitrary.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ fn last_start() -> model::LastStart {
     model::LastStart { epoch: EPOCH, host: host(), exit: Arc::new(exit()) }
 }
 
-/// With everything that a row can hold.
+/// A row with every optional field set.
 pub(super) fn full_row() -> model::RunnerRecord {
     model::RunnerRecord {
         id: runner(),
@@ -69,7 +69,7 @@ pub(super) fn full_row() -> model::RunnerRecord {
     }
 }
 
-/// Without the fields added since the first version.
+/// A row in which the fields added since the first version, and a few others, are unset.
 pub(super) fn plain_row() -> model::RunnerRecord {
     model::RunnerRecord {
         want: model::Want::Run,

@@ -1,4 +1,4 @@
-//! Sessions and secrets.
+//! Sample sessions and secrets with arbitrary values, and the round-trip test of their commands.
 
 use model::command::{
     AdoptSession, DeleteSession, DropSessions, JoinSession, MoveSession, NotePressure, NotePrograms,
@@ -55,7 +55,7 @@ pub(super) fn rows() -> [Row; 2] {
 }
 
 #[test]
-fn every_command_about_sessions_comes_back() {
+fn every_session_command_round_trips() {
     let notes = vec![SessionNote { session: ID, epoch: EPOCH, summary: row().summary }];
     for command in [
         Command::SetSecret(SetSecret {

@@ -1,4 +1,4 @@
-//! Usage and budgets.
+//! Sample rows for token usage and budgets with arbitrary values, and the round-trip test of their commands.
 
 use stratavore_model::command::{ChargeUsage, RenewBudgets, ResetBudget, SetBudget, SetPrices, TrimSpending};
 use stratavore_model::spending::*;
@@ -65,7 +65,7 @@ pub(super) fn rows() -> [Row; 5] {
 }
 
 #[test]
-fn every_command_about_spending_comes_back() {
+fn every_spending_command_round_trips() {
     let report = UsageReport {
         session: Uuid::max(),
         epoch: EPOCH,

@@ -1,4 +1,7 @@
-//! Applying committed entries: the model decides, one batch records it, then readers see it.
+//! Applies committed entries. The `model` crate changes the state in memory, callers get their replies, one write batch stores the
+//! changes, and then subscribers are notified.
+//!
+//! An `Image` is the state in memory with its log position. A digest is a hash over all rows, by which nodes compare their states.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -19,34 +22,35 @@ use crate::state::digests::is_recorded;
 use crate::state::events;
 use crate::types::{Command, LogEntry, LogId, Response, StoredMembership};
 
-/// What a run of entries did to an image.
+/// The result of applying a series of entries to an image.
 #[derive(Default)]
-struct Advance {
+struct ApplyResult {
     changes: Changes,
     indexes: Vec<u64>,
     responses: Vec<Response>,
     membership: Option<StoredMembership>,
+    /// The digests at those indexes for which every node records one.
     recorded: Vec<(u64, [u8; 32])>,
     /// The image's new position and its digest; none when there was no entry.
-    at: Option<(LogId, [u8; 32])>,
+    position: Option<(LogId, [u8; 32])>,
 }
 
 impl StateStore {
-    /// Applies entries in order, hands out their answers and persists their changes in one batch. Any error ends the node: an entry is
-    /// never skipped. Callers need not wait for the rows: their request is durable in the log, from which a node that has lost rows
-    /// applies it again.
+    /// Applies entries in order, passes their replies to `answer`, and stores their changes in one batch. Any error stops the node,
+    /// because an entry must never be skipped. The replies can go out before the rows are stored: the entries are durable in the log, and
+    /// a node that loses the rows applies them again.
     pub(crate) async fn apply(
         &self,
         entries: &[LogEntry],
         answer: impl FnOnce(Vec<Response>) + Send,
     ) -> io::Result<()> {
         let _writing = self.inner.writing.lock().await;
-        let advance = {
+        let result = {
             let mut image = self.image_mut();
-            self.advance(&mut image, entries)?
+            self.apply_in_memory(&mut image, entries)?
         };
-        let Advance { changes, indexes, responses, membership, recorded, at } = advance;
-        let Some((applied, digest)) = at else { return Ok(()) };
+        let ApplyResult { changes, indexes, responses, membership, recorded, position } = result;
+        let Some((applied, digest)) = position else { return Ok(()) };
         Counters::add(&self.inner.counters.applied_entries, responses.len() as u64);
         Counters::add(&self.inner.counters.apply_batches, 1);
         let kept = indexes.into_iter().zip(&responses).filter(|_| self.inner.replies.wanted());
@@ -54,52 +58,53 @@ impl StateStore {
             kept.filter_map(|(index, response)| Some((index, response.reply.clone()?))).collect();
         answer(responses);
         self.inner.replies.applied(applied.index(), kept);
-        // A task woken by an answer waits on this thread until the current task yields.
+        // Yield before the blocking write. Tokio runs a task that a reply has just woken on this thread, so it would otherwise have to
+        // wait.
         tokio::task::yield_now().await;
         persist(&self.db(), &applied, &digest, membership.as_ref(), &changes)
             .inspect_err(|error| self.inner.fatal.storage("writing applied state", error))?;
         self.inner.digests.record(recorded);
-        self.announce(&applied, changes);
+        self.notify_subscribers(&applied, changes);
         Ok(())
     }
 
     /// Applies entries to an image and database that are not in use yet.
     pub(super) fn replay(&self, image: &mut Image, db: &StateDb, entries: &[LogEntry]) -> io::Result<()> {
-        let advance = self.advance(image, entries)?;
-        match advance.at {
+        let result = self.apply_in_memory(image, entries)?;
+        match result.position {
             Some((applied, digest)) => {
-                persist(db, &applied, &digest, advance.membership.as_ref(), &advance.changes)
+                persist(db, &applied, &digest, result.membership.as_ref(), &result.changes)
             }
             None => Ok(()),
         }
     }
 
-    fn advance(&self, image: &mut Image, entries: &[LogEntry]) -> io::Result<Advance> {
-        let mut advance = Advance::default();
+    fn apply_in_memory(&self, image: &mut Image, entries: &[LogEntry]) -> io::Result<ApplyResult> {
+        let mut result = ApplyResult::default();
         for entry in entries {
             let index = entry.log_id.index();
-            advance.indexes.push(index);
-            advance.responses.push(match &entry.payload {
+            result.indexes.push(index);
+            result.responses.push(match &entry.payload {
                 EntryPayload::Blank => Response::default(),
                 EntryPayload::Normal(command) => {
-                    self.apply_command(&mut image.state, &mut advance.changes, &entry.log_id, command)?
+                    self.apply_command(&mut image.state, &mut result.changes, &entry.log_id, command)?
                 }
                 EntryPayload::Membership(new) => {
                     image.membership = StoredMembership::new(Some(entry.log_id), new.clone());
-                    advance.membership = Some(image.membership.clone());
+                    result.membership = Some(image.membership.clone());
                     Response::default()
                 }
             });
             image.applied = Some(entry.log_id);
             if is_recorded(index) {
                 image.state.settle_digest();
-                advance.recorded.push((index, image.state.digest()));
+                result.recorded.push((index, image.state.digest()));
             }
         }
         image.state.settle_digest();
-        advance.at =
-            image.applied.filter(|_| !advance.indexes.is_empty()).map(|id| (id, image.state.digest()));
-        Ok(advance)
+        result.position =
+            image.applied.filter(|_| !result.indexes.is_empty()).map(|id| (id, image.state.digest()));
+        Ok(result)
     }
 
     fn apply_command(
@@ -113,7 +118,7 @@ impl StateStore {
         let entry = match &command.decoded {
             Some(entry) => entry.as_ref(),
             None => {
-                // An unknown command stops the node: skipping it would make nodes differ (P22).
+                // An unknown command stops the node: skipping it would make nodes differ (rule P22 in docs/protocol.md).
                 decoded = decode_entry(command.bytes.clone()).inspect_err(|error| {
                     self.inner.fatal.report(format!("log entry {} cannot be applied: {error}", id.index()));
                 })?;
@@ -121,12 +126,15 @@ impl StateStore {
             }
         };
         let at = LogPosition { index: id.index(), term: id.committed_leader_id().term };
-        // A panic inside is rolled back by the model's overlay and comes back as a refusal (P23). One that escapes may have left half a
-        // change in memory: the process must exit; the data on disk is intact.
+        // The model catches a panic in a command, undoes its changes and returns a refusal (rule P23). A panic that still gets here may
+        // have left a partial change in memory, so the process must exit. The data on disk is intact.
         let attempt = catch_unwind(AssertUnwindSafe(|| (self.inner.apply)(state, changes, at, entry)));
         let outcome = attempt.map_err(|_| {
-            let message =
-                format!("{} at log entry {} panicked past its guard", entry.command.name(), at.index);
+            let message = format!(
+                "{} at log entry {} panicked and could not be rolled back",
+                entry.command.name(),
+                at.index
+            );
             self.inner.fatal.report(message.clone());
             io::Error::other(message)
         })?;
@@ -141,11 +149,11 @@ impl StateStore {
         Ok(Response { reply: Some(outcome.reply) })
     }
 
-    fn announce(&self, applied: &LogId, changes: Changes) {
+    fn notify_subscribers(&self, applied: &LogId, changes: Changes) {
         let (rows, events, _) = changes.into_parts();
         let mut batch = AppliedBatch { index: applied.index(), events, ..AppliedBatch::default() };
         for (key, row) in rows {
-            // A runner is shown with its session's activity.
+            // A runner is displayed with its session's activity, so a changed session also counts as a change of its runner.
             if let Some(stratavore_model::Row::Session(session)) = row {
                 batch.runners.extend(session.runner);
             }
@@ -157,12 +165,12 @@ impl StateStore {
             }
         }
         self.inner.applied.send_replace(applied.index());
-        // Nobody listening is fine: watchers read the whole state when they start.
+        // It is fine if there is no subscriber, because a new one starts by reading the whole state.
         drop(self.inner.changes.send(Arc::new(batch)));
     }
 }
 
-/// Rows, events, position and digest in one batch: state may be behind after a crash, never torn.
+/// Writes rows, events, position and digest in one atomic batch. After a crash, the stored state may be old, but it is consistent.
 fn persist(
     store: &StateDb,
     applied: &LogId,
@@ -186,7 +194,7 @@ fn persist(
         put_membership(db, &mut batch, membership)?;
     }
     sync_point::reached();
-    // In the write-ahead log, not synced: what a power loss takes is applied again from the raft log.
+    // This write is not synced. If a power loss discards it, the entries are applied again from the Raft log.
     db.write(batch).map_err(to_io)?;
     sync_point::reached();
     Ok(())

@@ -1,10 +1,10 @@
-//! Replaces state that differs from what was applied (P24) with a peer's, while the node runs.
+//! Replaces this node's damaged state with a snapshot from a peer, while the node runs (rule P24 in docs/protocol.md).
 
 use std::io;
 
 use openraft::LogIdOptionExt;
 
-use super::{StateStore, applied_of};
+use super::{StateStore, applied_index_of};
 use crate::log::store::LogStore;
 use crate::state::snapshot::{self, SnapshotDir};
 use crate::types::SnapshotMeta;
@@ -14,10 +14,11 @@ const REPLAY_CHUNK: u64 = 1024;
 
 impl StateStore {
     /// Replaces the state in use with a peer's snapshot. Entries that this node had applied after the snapshot are replayed from its own
-    /// log, so that the applied position does not move back. Apply waits meanwhile.
+    /// log, so that the applied position does not move back. No new entries are applied meanwhile.
     ///
     /// # Errors
-    /// When the snapshot is ahead of what is applied here (the caller waits for that), or the log after it is gone.
+    /// When the snapshot is ahead of this node's applied position, or the entries after the snapshot have been purged. The caller avoids
+    /// the first case by waiting.
     pub(crate) fn rebuild(
         &self,
         log: &LogStore,
@@ -25,9 +26,9 @@ impl StateStore {
         source: &SnapshotDir,
     ) -> io::Result<u64> {
         let prepared = snapshot::prepare(self, meta, source)?;
-        let _writing = self.writing();
+        let _writing = self.lock_for_writing();
         let (db, mut image) = (prepared.db, prepared.image);
-        let upto = applied_of(&self.image());
+        let upto = applied_index_of(&self.image());
         let mut next = image.applied.next_index();
         if next > upto + 1 {
             return Err(io::Error::other(format!(
@@ -41,7 +42,7 @@ impl StateStore {
             next += entries.len() as u64;
             self.replay(&mut image, &db, &entries)?;
         }
-        snapshot::activate(self, meta, db, image, prepared.kept)?;
+        snapshot::activate(self, meta, db, image, prepared.snapshot_path)?;
         Ok(upto)
     }
 }
