@@ -1,4 +1,9 @@
-//! The entry point of the state machine: runs the checks common to all entries, then dispatches to the command's own file.
+//! The entry point of the state machine, which every node calls for each committed Raft entry. It runs the checks that all entries share,
+//! then calls the command's own code.
+//!
+//! The cluster remembers each recent request id with its reply in a dedup row, so that a retried request takes effect only once. Cluster
+//! time is the replicated clock, which follows the leader's timestamps in the log. The audit chain is the event log with each event hashed
+//! together with the previous one, which makes tampering detectable.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -17,13 +22,20 @@ use crate::state::State;
 use crate::time::Millis;
 use crate::tx::{Counters, Tx};
 
-/// Applies one committed entry. Deterministic, and never unwinds: a panic becomes the refusal `internal_error` with a `system.alert`,
-/// and the rest of the entry is rolled back (P23). A refused entry is rolled back too, except for the event that records a person's
-/// request.
+/// Applies one committed entry, deterministically. It never unwinds: after a panic the entry is rolled back and refused with
+/// `internal_error`, and a `system.alert` event is emitted (rule P23 in docs/protocol.md). Any other refused entry is rolled back too; if a
+/// person sent it, an event records the refusal.
 pub fn apply(state: &mut State, changes: &mut Changes, at: LogPosition, entry: &Entry) -> Outcome {
     let mut counters = Counters::default();
     let Command::Batch(entries) = &entry.command else {
-        return guarded(state, changes, at, Stamped { entry, time: entry.at }, &mut counters, transact);
+        return transact_catching_panics(
+            state,
+            changes,
+            at,
+            Stamped { entry, time: entry.at },
+            &mut counters,
+            transact,
+        );
     };
     if entries.len() > BATCH_MAX {
         let message = format!("{} entries are more than {BATCH_MAX}", entries.len());
@@ -32,10 +44,18 @@ pub fn apply(state: &mut State, changes: &mut Changes, at: LogPosition, entry: &
     }
     let mut events = Vec::new();
     let mut replies = Vec::with_capacity(entries.len());
-    for one in entries {
-        // P4: the leader stamped the batch; an entry in it may come from a machine whose clock is wrong.
-        let time = if state.is_at(REVISED_SINCE) { entry.at } else { one.at };
-        let outcome = guarded(state, changes, at, Stamped { entry: one, time }, &mut counters, transact);
+    for part in entries {
+        // Use the leader's timestamp on the batch, because an entry inside it may come from a machine whose clock is wrong (rule P4).
+        // Clusters before version 6 use each entry's own.
+        let time = if state.is_at(REVISED_SINCE) { entry.at } else { part.at };
+        let outcome = transact_catching_panics(
+            state,
+            changes,
+            at,
+            Stamped { entry: part, time },
+            &mut counters,
+            transact,
+        );
         replies.push(outcome.reply);
         events.extend(outcome.events);
     }
@@ -51,7 +71,7 @@ pub(crate) struct Stamped<'a> {
 
 type Transact = fn(&mut State, &mut Changes, LogPosition, Stamped<'_>, &mut Counters) -> Outcome;
 
-fn guarded(
+fn transact_catching_panics(
     state: &mut State,
     changes: &mut Changes,
     at: LogPosition,
@@ -59,7 +79,7 @@ fn guarded(
     counters: &mut Counters,
     transact: Transact,
 ) -> Outcome {
-    // Sound: `Tx` undoes its writes while unwinding, and touches changes and counters only in and after its commit.
+    // `AssertUnwindSafe` holds: `Tx` undoes its writes while unwinding, and changes `changes` and `counters` only when it commits.
     let attempt = catch_unwind(AssertUnwindSafe(|| transact(state, changes, at, stamped, counters)));
     attempt.unwrap_or_else(|_| {
         let mut tx = Tx::begin(state, at, stamped, *counters);
@@ -79,10 +99,10 @@ fn transact(
     counters: &mut Counters,
 ) -> Outcome {
     let mut tx = Tx::begin(state, at, stamped, *counters);
-    let reply = match decide(&mut tx, stamped.entry) {
+    let reply = match check_and_apply(&mut tx, stamped.entry) {
         Ok(Decision::Replayed(reply)) => return Outcome { reply, events: Vec::new() },
         Ok(Decision::Done(reply)) => reply,
-        // P26: a refusal for lack of space must not use any, so it is not in the audit chain either.
+        // This request was refused because the event log is full, so the refusal must not add an event (rule P26).
         Err(rejected) if rejected.code == Code::HistoryBacklog => {
             return Outcome { reply: Reply::Rejected(rejected), events: Vec::new() };
         }
@@ -96,11 +116,11 @@ fn transact(
 
 enum Decision {
     Done(Reply),
-    /// P25: answered from the deduplication window; nothing was applied.
+    /// The request is a retry. It gets the remembered reply, and nothing is applied (rule P25).
     Replayed(Reply),
 }
 
-fn decide(tx: &mut Tx<'_>, entry: &Entry) -> Result<Decision, Rejected> {
+fn check_and_apply(tx: &mut Tx<'_>, entry: &Entry) -> Result<Decision, Rejected> {
     check_term(tx, entry)?;
     check_actor(tx, entry)?;
     check_version(tx, &entry.command)?;
@@ -111,7 +131,7 @@ fn decide(tx: &mut Tx<'_>, entry: &Entry) -> Result<Decision, Rejected> {
         }
         check_request_id(tx, request_id)?;
     }
-    history::check_room(tx, &entry.command)?;
+    history::check_backlog(tx, &entry.command)?;
     crate::role::check(tx.state(), &entry.actor, &entry.command)?;
     let Success { reply, stored } = entry.command.apply(tx)?;
     if let Some((request_id, payload)) = remembered {
@@ -121,7 +141,7 @@ fn decide(tx: &mut Tx<'_>, entry: &Entry) -> Result<Decision, Rejected> {
     Ok(Decision::Done(reply))
 }
 
-/// P7: what a leader loop proposed counts only in the term in which it was decided.
+/// Refuses a decision of the leader that was appended in a later Raft term than the one in which it was made (rule P7).
 fn check_term(tx: &Tx<'_>, entry: &Entry) -> Result<(), Rejected> {
     match entry.term {
         Some(term) if term != tx.position.term => {
@@ -136,7 +156,7 @@ fn check_term(tx: &Tx<'_>, entry: &Entry) -> Result<(), Rejected> {
     }
 }
 
-/// P22: no member applies a command unless every member can.
+/// Refuses a command that is newer than the cluster version, because some node may be unable to apply it (rule P22).
 fn check_version(tx: &Tx<'_>, command: &Command) -> Result<(), Rejected> {
     let version = tx.state().cluster().map_or(COMMAND_VERSION, |cluster| cluster.version);
     if command.since() <= version {
@@ -168,51 +188,52 @@ fn check_actor(tx: &Tx<'_>, entry: &Entry) -> Result<(), Rejected> {
         let message = format!("{} is not registered, or was removed", entry.actor);
         return Err(Rejected::new(Code::IdentityRemoved, message, "join again with a new token"));
     }
-    if entry.command.may(&entry.actor) {
+    if entry.command.is_allowed_for(&entry.actor) {
         return Ok(());
     }
     let message = format!("{} may not {}", entry.actor, entry.command.name());
     Err(Rejected::new(Code::NotAllowed, message, "use a user's identity"))
 }
 
-/// P25: ids outside the window are indistinguishable from ids that were answered and forgotten.
+/// Refuses a new request id when the dedup table is full, or when the time in the id is too far from cluster time. An id that is too old
+/// may belong to a request that was applied and has since been forgotten (rule P25).
 fn check_request_id(tx: &Tx<'_>, request_id: uuid::Uuid) -> Result<(), Rejected> {
     let clock = tx.state().clock();
     if tx.state().dedup_rows() >= dedup::ROWS_MAX {
         let message = "too many request ids are remembered at the moment";
         return Err(Rejected::new(Code::TooMany, message, "retry in a minute"));
     }
-    let Some(minted) = v7_time(&request_id) else { return Ok(()) };
-    if minted < clock.dedup_floor || minted < clock.now.minus(dedup::WINDOW_MS) {
+    let Some(id_time) = v7_time(&request_id) else { return Ok(()) };
+    if id_time < clock.dedup_floor || id_time < clock.now.minus(dedup::WINDOW_MS) {
         let message = format!(
             "by this machine's clock the request is {} older than the cluster's time, and what is so old is not \
              remembered: its outcome is unknown",
-            span(clock.now.since(minted))
+            format_duration(clock.now.since(id_time))
         );
         let next = format!(
-            "{WHOSE_CLOCK}; a request that is really so old: look whether it happened, and if not \
+            "{CLOCK_ADVICE}; a request that is really so old: look whether it happened, and if not \
                             repeat it with a new request id"
         );
         let refused = Rejected::new(Code::RequestIdExpired, message, next);
-        return Err(refused.field("request_id").by_time(clock.now));
+        return Err(refused.field("request_id").with_cluster_time(clock.now));
     }
-    if minted > clock.now.plus(dedup::WINDOW_MS) {
-        let ahead = span(minted.since(clock.now));
+    if id_time > clock.now.plus(dedup::WINDOW_MS) {
+        let ahead = format_duration(id_time.since(clock.now));
         let message = format!(
             "this machine's clock, which the request id is made from, is {ahead} ahead of the \
                                cluster's time"
         );
-        return Err(Rejected::bad_argument("request_id", message, WHOSE_CLOCK).by_time(clock.now));
+        return Err(Rejected::bad_argument("request_id", message, CLOCK_ADVICE).with_cluster_time(clock.now));
     }
     Ok(())
 }
 
-/// Neither end knows which clock is right.
-const WHOSE_CLOCK: &str = "set this machine's clock, and repeat the command; if that clock is right, the cluster's time is \
+/// The advice when the client's clock and cluster time differ. It covers both cases, since neither side knows which clock is right.
+const CLOCK_ADVICE: &str = "set this machine's clock, and repeat the command; if that clock is right, the cluster's time is \
                            wrong: `stratavore cluster clock reset`";
 
 /// A human-readable duration, in the largest unit that is precise enough.
-fn span(ms: u64) -> String {
+fn format_duration(ms: u64) -> String {
     const UNITS: [(u64, &str); 3] =
         [(24 * 60 * 60 * 1000, "days"), (60 * 60 * 1000, "hours"), (60 * 1000, "minutes")];
     let unit = UNITS.into_iter().find(|(length, _)| ms >= 2 * length);
@@ -225,8 +246,9 @@ fn replay(tx: &Tx<'_>, row: &DedupRecord, payload: &[u8; 32]) -> Result<Reply, R
         let next = "make a new request id for every new request";
         return Err(Rejected::new(Code::RequestIdConflict, message, next).field("request_id"));
     }
-    // With many runners, the row stores no ids; the runners' own rows name the request while they exist.
-    let kept = |runners: &[crate::RunnerId], count: u32| {
+    // The dedup row of a request with many runners stores only their count. Their ids are then found through the runners' rows, which carry
+    // the request id.
+    let runner_ids = |runners: &[crate::RunnerId], count: u32| {
         if runners.len() as u64 == u64::from(count) {
             return runners.to_vec();
         }
@@ -236,9 +258,9 @@ fn replay(tx: &Tx<'_>, row: &DedupRecord, payload: &[u8; 32]) -> Result<Reply, R
         StoredReply::Done => Reply::Done,
         StoredReply::Project(name) => Reply::Project(name.clone()),
         StoredReply::Launched { runners, count, queued } => {
-            Reply::Launched { runners: kept(runners, *count), queued: queued.clone() }
+            Reply::Launched { runners: runner_ids(runners, *count), queued: queued.clone() }
         }
-        StoredReply::Stopping { runners, count } => Reply::Stopping { runners: kept(runners, *count) },
+        StoredReply::Stopping { runners, count } => Reply::Stopping { runners: runner_ids(runners, *count) },
         StoredReply::Restarted(id) => Reply::Restarted(*id),
         StoredReply::Host(id) => Reply::Host(*id),
         StoredReply::Token(id) => Reply::Token(*id),

@@ -1,10 +1,13 @@
-//! The audit chain: every event is a link, and the first event of a person's request records that request.
+//! The audit chain, which makes tampering with the event log detectable. Each event has a hash, its link, and the first event of a person's
+//! request also records that request.
 //!
-//! A link is the SHA-256 of the previous link and the event's canonical bytes, including id, actor and command. The newest link is
-//! stored in the newest segment's row, so digest, snapshots and backups include it. Each segment's row also has the link before its
-//! first event, so a log whose beginning was trimmed can still be verified.
+//! A link is the SHA-256 of the previous link and the event's canonical bytes (its one deterministic serialisation), which include id,
+//! actor and command. The event log is counted and trimmed in segments, which are runs of consecutive events. Each segment's row stores the
+//! link before its first event, so a trimmed log can still be verified, and the link of its last event, so snapshots and backups include
+//! the newest link.
 //!
-//! The text written here goes into links and byte counts, so an old version's wording must never change (P22).
+//! The text written here is hashed into links, so the wording for an existing cluster version must never change (rule P22 in
+//! docs/protocol.md).
 
 use std::borrow::Cow;
 use std::fmt::{self, Write};
@@ -18,10 +21,11 @@ use crate::id::EventId;
 use crate::limits::TEXT_BYTES_MAX;
 use crate::state::State;
 
-/// One link.
+/// The hash of one event and of the link before it.
 pub type Link = [u8; 32];
 
 /// The predecessor of a cluster's first link.
+// RENAME: CHAIN_START
 pub const BEGINNING: Link = [0; 32];
 
 /// The links of a segment.
@@ -29,7 +33,7 @@ pub const BEGINNING: Link = [0; 32];
 pub struct ChainRecord {
     /// The link before the segment's first event.
     pub before: Link,
-    /// Of its last event.
+    /// The link of the segment's last event.
     pub head: Link,
 }
 
@@ -44,30 +48,31 @@ pub struct AuditRecord {
     pub outcome: Cow<'static, str>,
 }
 
-/// It was applied.
+/// The outcome of a request that was applied.
 pub(crate) const DONE: &str = "done";
 
-/// The request was refused. The reason is omitted: a better message in a later version would change the state (P22).
+/// The outcome of a request that was refused. It omits the reason, because a reworded message in a later version would otherwise change the
+/// replicated state (rule P22).
 pub(crate) const REFUSED: &str = "refused";
 
-/// Untruncated arguments never end like this: a word with a space is quoted.
-const CUT: &str = " [truncated]";
+/// Ends arguments that were truncated. Complete arguments never end like this, because a value with a space is quoted.
+const TRUNCATION_MARK: &str = " [truncated]";
 
 impl AuditRecord {
-    /// `marks_cut`: arguments that are too long end in [`CUT`].
-    pub(crate) fn of(command: &Command, outcome: &'static str, marks_cut: bool) -> Self {
+    /// Builds the record of a command. With `mark_truncation`, arguments that are too long end in [`TRUNCATION_MARK`].
+    pub(crate) fn of(command: &Command, outcome: &'static str, mark_truncation: bool) -> Self {
         let mut arguments = Arguments(String::with_capacity(128));
-        command.tell(&mut arguments);
+        command.audit_arguments(&mut arguments);
         let mut arguments = arguments.0;
-        let mark = if marks_cut && arguments.len() > TEXT_BYTES_MAX { CUT } else { "" };
+        let mark = if mark_truncation && arguments.len() > TEXT_BYTES_MAX { TRUNCATION_MARK } else { "" };
         arguments.truncate(arguments.floor_char_boundary(TEXT_BYTES_MAX - mark.len()));
         arguments.push_str(mark);
         Self { verb: Cow::Borrowed(command.name()), arguments, outcome: Cow::Borrowed(outcome) }
     }
 }
 
-/// The chain begins with the cluster.
-pub(crate) fn is_kept(state: &State) -> bool {
+/// Whether events are chained yet, which they are from the moment the cluster is created.
+pub(crate) fn is_chain_started(state: &State) -> bool {
     state.cluster().is_some()
 }
 
@@ -83,7 +88,7 @@ impl RecordedEvent {
         link(before, &self.canonical())
     }
 
-    /// The bytes that the link hashes: everything but the link itself.
+    /// The bytes that the link hashes: every field of the event except the link itself.
     #[must_use]
     pub fn canonical(&self) -> Vec<u8> {
         canonical::bytes(self)
@@ -125,8 +130,8 @@ impl Arguments {
         write!(self.0, "{value}").ok();
     }
 
-    /// User-supplied words, comma-separated; writes nothing if there are none.
-    pub(crate) fn words(&mut self, name: &str, words: impl IntoIterator<Item = impl AsRef<str>>) {
+    /// Adds user-supplied values, separated by commas and quoted where needed. Adds nothing if there are none.
+    pub(crate) fn add_quoted(&mut self, name: &str, words: impl IntoIterator<Item = impl AsRef<str>>) {
         for (at, word) in words.into_iter().enumerate() {
             if at == 0 {
                 self.name(name);
@@ -143,7 +148,7 @@ impl Arguments {
     /// Quotes the word where it would be ambiguous. Does not use `{:?}`, whose escaping differs between compilers.
     fn word(&mut self, word: &str) {
         let plain = |byte: u8| (byte > b' ') & !matches!(byte, 0x7f | b'"' | b',' | b'\\');
-        // No short-circuiting, so that many bytes are checked at a time.
+        // `fold` and `&` avoid short-circuiting, so that the compiler can check many bytes at once.
         if !word.is_empty() && word.bytes().fold(true, |all, byte| all & plain(byte)) {
             return self.0.push_str(word);
         }
@@ -167,8 +172,8 @@ mod tests {
     use crate::lab::{Lab, admin};
     use crate::{Code, Reply, Role};
 
-    /// Whether the events of a lab are one chain from `before` on to the head in the state.
-    fn is_whole(lab: &Lab, first: usize, mut before: Link) -> bool {
+    /// Whether the events from index `first` on form an unbroken chain from the link `before` to the newest link in the state.
+    fn is_unbroken(lab: &Lab, first: usize, mut before: Link) -> bool {
         lab.changes.events()[first..].iter().all(|event| {
             let follows = event.link == Some(event.link_after(&before));
             before = event.link.unwrap_or_default();
@@ -186,19 +191,19 @@ mod tests {
     }
 
     #[test]
-    fn i15_every_event_is_a_link_whoever_caused_it() {
+    fn i15_every_event_is_chained_whoever_caused_it() {
         let mut lab = Lab::new();
         let host = lab.host("a", 4);
         lab.create_project("web", 2).unwrap();
         let runners = lab.launch("web", 3);
         lab.assign(runners[0], host).unwrap();
         lab.kill(&runners, true).unwrap();
-        assert!(is_whole(&lab, 0, BEGINNING));
+        assert!(is_unbroken(&lab, 0, BEGINNING));
         assert_eq!(State::from_rows(lab.state.rows()).audit_head(), lab.state.audit_head());
     }
 
     #[test]
-    fn a_persons_command_stands_at_its_first_event() {
+    fn a_persons_command_is_recorded_on_its_first_event() {
         let mut lab = Lab::new();
         lab.create_project("web", 2).unwrap();
         let before = lab.changes.events().len();
@@ -209,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_refused_and_what_changed_nothing_is_told_too() {
+    fn refused_and_ineffective_commands_are_audited() {
         let mut lab = Lab::new();
         lab.host("a", 4);
         let before = lab.state.clone();
@@ -223,7 +228,7 @@ mod tests {
         lab.cordon("a", false).unwrap();
         let applied = record("cordon_host", "host=a cordoned=false", DONE);
         assert_eq!(newest(&lab), (EventKind::CommandApplied, applied));
-        // The cluster's own components are refused routinely.
+        // Refusals of commands from nodes and hosts are routine, and are not recorded.
         let events = lab.changes.events().len();
         let quota = SetQuota { project: "web".parse().unwrap(), max_runners: 1 };
         lab.as_node(Command::SetQuota(quota)).unwrap_err();
@@ -231,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_retry_is_told_once() {
+    fn a_retry_is_audited_once() {
         let mut lab = Lab::new();
         lab.create_project("web", 2).unwrap();
         let request = lab.v7(0);
@@ -242,21 +247,22 @@ mod tests {
     }
 
     #[test]
-    fn secrets_do_not_enter() {
+    fn secrets_are_not_audited() {
         let mut lab = Lab::new();
         lab.create_project("web", 2).unwrap();
         let mut launch = lab.launch_command("web", 1);
         launch.spec.env = vec![("API_KEY".into(), "sk-secret".into()), ("B".into(), "sk-secret".into())];
         lab.user(Command::Launch(launch)).unwrap();
         let token = lab.token(Role::User);
-        let told: Vec<_> = lab.changes.events().iter().filter_map(|event| event.audit.as_deref()).collect();
-        let [.., launched, created] = told[..] else { panic!("{told:?}") };
+        let audited: Vec<_> =
+            lab.changes.events().iter().filter_map(|event| event.audit.as_deref()).collect();
+        let [.., launched, created] = audited[..] else { panic!("{audited:?}") };
         assert_eq!(launched.arguments, "project=web count=1 env=API_KEY,B");
         assert_eq!(created.arguments, format!("token={token} role=user ttl_ms=0"));
     }
 
     #[test]
-    fn what_people_type_cannot_look_like_something_else() {
+    fn user_input_is_quoted_and_truncated_unambiguously() {
         let create = CreateProject {
             name: "web".parse().unwrap(),
             path: "/srv/a b".into(),
@@ -266,9 +272,9 @@ mod tests {
             max_memory_bytes: 0,
             time_zone: String::new(),
         };
-        let told = AuditRecord::of(&Command::CreateProject(create), DONE, true).arguments;
+        let audited = AuditRecord::of(&Command::CreateProject(create), DONE, true).arguments;
         let command = r#"command=sh,"a,b","\"\x0aé\\","""#;
-        assert_eq!(told, format!(r#"project=web path="/srv/a b" max_runners=1 {command}"#));
+        assert_eq!(audited, format!(r#"project=web path="/srv/a b" max_runners=1 {command}"#));
         let long = CreateProject {
             name: "web".parse().unwrap(),
             path: "/é".repeat(900),
@@ -278,15 +284,16 @@ mod tests {
             max_memory_bytes: 0,
             time_zone: String::new(),
         };
-        for marks_cut in [false, true] {
-            let told = AuditRecord::of(&Command::CreateProject(long.clone()), DONE, marks_cut).arguments;
-            assert!((TEXT_BYTES_MAX - 3..=TEXT_BYTES_MAX).contains(&told.len()), "{}", told.len());
-            assert_eq!(told.ends_with(CUT), marks_cut);
+        for mark_truncation in [false, true] {
+            let audited =
+                AuditRecord::of(&Command::CreateProject(long.clone()), DONE, mark_truncation).arguments;
+            assert!((TEXT_BYTES_MAX - 3..=TEXT_BYTES_MAX).contains(&audited.len()), "{}", audited.len());
+            assert_eq!(audited.ends_with(TRUNCATION_MARK), mark_truncation);
         }
     }
 
     #[test]
-    fn a_log_that_was_cut_says_what_its_first_event_follows() {
+    fn a_trimmed_log_can_still_be_verified() {
         let mut lab = Lab::new();
         lab.checked = false;
         lab.create_project("web", 5).unwrap();
@@ -297,12 +304,12 @@ mod tests {
         lab.system(Command::Trim(Trim { elapsed_ms: 0, events })).unwrap();
         let first = lab.state.segments().next().unwrap().first;
         let kept = lab.changes.events().iter().position(|event| event.id == first).unwrap();
-        assert!(kept > 0 && is_whole(&lab, kept, lab.state.link_before(first).unwrap()));
+        assert!(kept > 0 && is_unbroken(&lab, kept, lab.state.link_before(first).unwrap()));
         assert_eq!(crate::invariant::check(&lab.state), []);
     }
 
     #[test]
-    fn each_command_of_a_batch_is_told() {
+    fn each_command_of_a_batch_is_audited() {
         let mut lab = Lab::new();
         let quota = |name: &str| {
             let command = Command::SetQuota(SetQuota { project: name.parse().unwrap(), max_runners: 1 });
@@ -312,6 +319,6 @@ mod tests {
         let outcome = lab.apply(crate::Actor::System, None, batch);
         assert!(matches!(outcome.reply, Reply::Batch(_)));
         let ordinals: Vec<_> = outcome.events.iter().map(|event| event.id.ordinal).collect();
-        assert_eq!((ordinals, is_whole(&lab, 0, BEGINNING)), (vec![0, 1], true));
+        assert_eq!((ordinals, is_unbroken(&lab, 0, BEGINNING)), (vec![0, 1], true));
     }
 }

@@ -1,7 +1,8 @@
-//! Secrets that stand in for a certificate: API tokens, browsers' cookies, and the links that admit a browser.
+//! A bearer is a secret that replaces a client certificate: an API token, the cookie of an admitted browser (a device), or a one-time link
+//! that admits a device. The API uses this module to look them up.
 //!
-//! Each is a row in the key registry, under a hash of the secret. So anything that revokes a person's keys revokes these too, including
-//! open connections and `removed-keys`.
+//! Each bearer is a row in the table of registered keys, stored under a hash of its secret. So whatever revokes a person's keys also
+//! revokes their bearers, closes their open connections, and lists them in the node's `removed-keys` file.
 
 use serde::Serialize;
 
@@ -11,42 +12,43 @@ use crate::identity::{Actor, KeyRecord, SpkiHash};
 use crate::state::State;
 use crate::time::{DAY_MS, Millis};
 
-/// Long enough to fetch the phone.
+/// How long a link is valid: long enough for the person to fetch their phone.
 pub const LINK_MS: u64 = 300_000;
-/// A phone that was lost unnoticed loses access after three months.
+/// How long a device stays admitted, so that a phone that was lost unnoticed loses access after three months.
 pub const DEVICE_MS: u64 = 90 * DAY_MS;
 pub const TOKEN_MS_DEFAULT: u64 = 30 * DAY_MS;
 pub const TOKEN_MS_MAX: u64 = 366 * DAY_MS;
-/// Limit on one person's valid devices and links. The same number of invalid ones is remembered.
+/// The most valid devices and links that one person may have. As many expired or revoked ones are remembered.
 pub const DEVICES_MAX: usize = 32;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub enum BearerKind {
-    /// For a program. It has a user of its own.
+    /// An API token for a program. Each token acts as a separate user.
     Token,
-    /// Can only be exchanged for a device, once.
+    /// A link, which can only be exchanged for a device, and only once.
     Link,
-    /// A browser that acts as its person.
+    /// A browser that acts as the person who admitted it.
     Device,
 }
 
-/// Extra data of a key that is the hash of a secret.
+/// The extra data of a key row that stands for a secret instead of a public key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Bearer {
     pub kind: BearerKind,
-    /// Of a device.
+    /// The name of the device; unused for an API token.
     pub name: String,
     pub created_by: Actor,
     pub expires_at: Millis,
 }
 
-/// The key of a secret. Hashed once more, so that no caller can choose one that equals a public key's hash.
+/// The key under which a secret is registered. The hash is hashed again, so that a caller cannot choose one that equals the hash of
+/// somebody's public key.
 #[must_use]
 pub fn key_of(secret_sha256: &[u8; 32]) -> SpkiHash {
     canonical::hash(&("bearer", secret_sha256))
 }
 
-/// What people call it.
+/// The short id by which people refer to a bearer.
 #[must_use]
 pub fn id_of(key: &SpkiHash) -> TokenId {
     TokenId::from_random(std::array::from_fn(|at| key[at]))
@@ -60,7 +62,7 @@ pub fn all(state: &State, kind: BearerKind) -> impl Iterator<Item = (&KeyRecord,
 }
 
 impl KeyRecord {
-    /// Its bearer, if it has one that is neither revoked nor expired.
+    /// The bearer of this key, if it has one that is neither revoked nor expired.
     #[must_use]
     pub fn valid_bearer(&self, now: Millis) -> Option<&Bearer> {
         self.bearer.as_deref().filter(|bearer| !self.removed && now < bearer.expires_at)

@@ -1,12 +1,14 @@
-//! Canonical bytes: one serialisation per value, for digests (P24), payload hashes (P25) and byte counts (P26).
+//! Canonical bytes: a serde format with exactly one serialisation for each value, so that all nodes compute the same hashes and sizes. It
+//! is used to hash the state (rule P24 in docs/protocol.md), to recognise a retried request (rule P25) and to measure the event log
+//! (rule P26).
 //!
-//! Little-endian fixed-width integers, length-prefixed text, sequences and maps, one tag byte before an option, a variant's number
-//! before its content. Field names are not encoded; field order matters.
+//! Integers are little-endian and of fixed width. Text, sequences and maps begin with their length, an option with one tag byte, and an
+//! enum with the number of its variant. Field names are not encoded, so the order of fields matters.
 
 use aws_lc_rs::digest::{Context, SHA256};
 use serde::ser::{self, Serialize};
 
-/// The first canonical byte. Changing any record's fields or this encoding requires a new version (P22).
+/// The first canonical byte. Changing any record's fields or this encoding requires a new version (rule P22).
 pub const VERSION: u8 = 1;
 
 /// The canonical bytes of a value.
@@ -20,7 +22,8 @@ pub fn bytes(value: &impl Serialize) -> Vec<u8> {
     out
 }
 
-/// A number that a later version has added is left out while it is 0, so that older digests hold.
+/// For `skip_serializing_if`: a field that a later version added is left out while it has its default value, so that the hashes of older
+/// rows stay the same.
 pub(crate) fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
     *number == T::default()
 }
@@ -45,7 +48,7 @@ struct Encoder<'a> {
     out: &'a mut Vec<u8>,
 }
 
-/// Something that has no canonical form.
+/// The error for a type that this format does not support.
 #[derive(Debug, thiserror::Error)]
 #[error("no canonical form: {0}")]
 struct NotCanonical(String);
@@ -61,7 +64,7 @@ impl Encoder<'_> {
         self.out.extend_from_slice(&(length as u64).to_le_bytes());
     }
 
-    fn counted(&mut self, length: Option<usize>) -> Result<(), NotCanonical> {
+    fn known_length(&mut self, length: Option<usize>) -> Result<(), NotCanonical> {
         let length = length.ok_or_else(|| NotCanonical("a sequence of unknown length".into()))?;
         self.length(length);
         Ok(())
@@ -170,7 +173,7 @@ impl ser::Serializer for &mut Encoder<'_> {
     }
 
     fn serialize_seq(self, length: Option<usize>) -> Result<Self, NotCanonical> {
-        self.counted(length)?;
+        self.known_length(length)?;
         Ok(self)
     }
 
@@ -194,7 +197,7 @@ impl ser::Serializer for &mut Encoder<'_> {
     }
 
     fn serialize_map(self, length: Option<usize>) -> Result<Self, NotCanonical> {
-        self.counted(length)?;
+        self.known_length(length)?;
         Ok(self)
     }
 
@@ -288,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_are_these() {
+    fn values_encode_to_the_expected_bytes() {
         assert_eq!(bytes(&"ab"), [1, 2, 0, 0, 0, 0, 0, 0, 0, b'a', b'b']);
         assert_eq!(bytes(&Choice::Plain), [1, 0, 0, 0, 0]);
         assert_eq!(bytes(&Choice::Held(258)), [1, 1, 0, 0, 0, 2, 1]);
@@ -297,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_do_not_run_into_each_other() {
+    fn adjacent_strings_are_encoded_unambiguously() {
         assert_ne!(bytes(&("ab", "c")), bytes(&("a", "bc")));
         assert_ne!(bytes(&vec!["a"]), bytes(&vec!["a", ""]));
         let one = BTreeMap::from([("k", "v")]);

@@ -1,4 +1,4 @@
-//! The changes made by a batch of entries, collected for one atomic write.
+//! Collects the rows and events that applied entries have changed, so that the Raft state store can persist them in one atomic write.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use crate::event::RecordedEvent;
 use crate::id::EventId;
 use crate::row::{Row, RowKey, Table};
 
-/// One touched row: its new content, or none if it was deleted.
+/// One changed row, with its new content or `None` if it was deleted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
     pub table: Table,
@@ -18,8 +18,8 @@ pub struct Change {
 /// New content by key; none for a deleted row.
 pub type Rows = BTreeMap<RowKey, Option<Row>>;
 
-/// Everything that entries applied since the last [`Changes::take`] did: persisting exactly this, with the last applied
-/// log id, keeps the database equal to the state.
+/// All changes since the last [`Changes::take`]. Persisting them together with the last applied log id keeps the database equal to the
+/// state in memory.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Changes {
     rows: Rows,
@@ -28,7 +28,7 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// Nothing changed yet.
+    /// An empty set of changes.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -56,13 +56,13 @@ impl Changes {
         &self.events
     }
 
-    /// Events before this one must be deleted from the event log, including new ones.
+    /// If set, the store must delete all events before this id from the event log, even those that [`Self::events`] returns.
     #[must_use]
     pub const fn trim_events_before(&self) -> Option<EventId> {
         self.trim_events_before
     }
 
-    /// Hands everything over and starts empty.
+    /// Returns all changes and leaves `self` empty.
     #[must_use]
     pub fn take(&mut self) -> Self {
         std::mem::take(self)

@@ -1,4 +1,5 @@
-//! Notification channels: where a person is notified of which events, and how far the event log has been delivered to each channel.
+//! The rows of notification channels. A channel is one person's way of being notified, such as a webhook or an e-mail address. Its row
+//! holds the person's settings, and how far the leader has delivered the event log to it.
 
 use serde::Serialize;
 
@@ -9,13 +10,13 @@ use crate::reply::{Code, Rejected};
 use crate::state::State;
 use crate::time::{DAY_MS, Millis};
 
-/// The leader offers every event to each of them.
+/// The most channels in a cluster. It is limited because the leader checks every event against every channel.
 pub const CHANNELS_MAX: usize = 1000;
 pub const CHANNELS_PER_PERSON_MAX: usize = 16;
-/// How long undelivered events are spared by trims. Without a bound one forgotten channel would fill the disks.
-const KEPT_MS: u64 = 3 * DAY_MS;
+/// How long trimming spares events that a channel has not received. Without this limit, one broken channel would fill the disks.
+const UNDELIVERED_KEPT_MS: u64 = 3 * DAY_MS;
 
-/// An enum whose variants are typed and stored as words.
+/// Defines an enum whose variants users type, and the log stores, as fixed words.
 macro_rules! words {
     ($(#[$doc:meta])* $name:ident { $($(#[$about:meta])* $variant:ident = $word:literal,)* }) => {
         $(#[$doc])*
@@ -57,7 +58,7 @@ words! {
 }
 
 words! {
-    /// From the lowest up, as ntfy names them.
+    /// The urgency of a message, lowest first, with the names of the ntfy service.
     Priority {
         Min = "min",
         Low = "low",
@@ -68,7 +69,7 @@ words! {
 }
 
 words! {
-    /// How much information leaves the farm.
+    /// How much information a message may reveal to the outside service.
     Disclosure {
         /// Only what kind of thing has happened.
         Nothing = "none",
@@ -85,18 +86,18 @@ pub struct Destination {
     pub service: Service,
     /// The form shown in lists and the audit log.
     pub shown: String,
-    /// The path of a webhook or a topic is as good as a password.
+    /// The URL is secret, because whoever knows the path of a webhook or topic can use it.
     pub secret_url: SecretBytes,
     /// A signing secret, an access token or a password; may be empty.
     pub secret_token: SecretBytes,
-    /// A chat or an e-mail address.
+    /// The recipient: a chat or an e-mail address.
     pub to: String,
     pub from: String,
-    /// At the mail server.
+    /// The user name at the mail server.
     pub login: String,
 }
 
-/// Minutes after midnight; `from` may be later than `until`.
+/// The daily quiet period, in minutes after midnight. It spans midnight if `from` is later than `until`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct QuietHours {
     pub from: u32,
@@ -108,7 +109,7 @@ pub struct QuietHours {
 pub struct Preferences {
     /// Groups such as `questions`, and patterns of event types.
     pub events: Vec<String>,
-    /// None = all.
+    /// The projects to notify about; empty means all.
     pub projects: Vec<ProjectName>,
     /// Also notify about runners that others have started.
     pub everybody: bool,
@@ -118,7 +119,7 @@ pub struct Preferences {
     /// The lowest priority that is sent during quiet hours.
     pub wake_priority: Priority,
     pub time_zone: String,
-    /// 0 = no reminders.
+    /// How long a question may stay unanswered before a reminder is sent; 0 means never.
     pub remind_after_ms: u64,
     /// How long buttons and links work; 0 = messages have none.
     pub buttons_ms: u64,
@@ -132,7 +133,7 @@ pub struct Cursor {
     pub reminded: Millis,
 }
 
-/// Why something fails, in our own words: never a server's response.
+/// A failure that still lasts. `why` is text written by the node, never a server's response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Failure {
     pub why: String,
@@ -140,10 +141,10 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// The failure state after `before`, given why the newest attempt failed; empty = it succeeded.
+    /// The failure state after another attempt. `before` is the previous state; `why` is the attempt's error, and empty if it succeeded.
     pub(crate) fn after(before: Option<&Self>, why: &str, now: Millis) -> Option<Self> {
         let since = before.map_or(now, |failure| failure.since);
-        (!why.is_empty()).then(|| Self { why: crate::limits::bounded(why), since })
+        (!why.is_empty()).then(|| Self { why: crate::limits::truncate_text(why), since })
     }
 }
 
@@ -151,17 +152,21 @@ impl Failure {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct Progress {
     pub done: Cursor,
-    /// The end of the message that is being sent. It is committed first, so a new leader repeats the same message.
+    /// Where the cursor will be once the message in flight is delivered. The leader commits this before sending, so that a new leader
+    /// repeats the same message.
     pub sending: Option<Cursor>,
     pub delivered: u64,
     pub delivered_at: Option<Millis>,
     pub failure: Option<Failure>,
-    /// The last message of ntfy's reply topic that was acted on.
+    /// The id of the last answer that the leader fetched from ntfy's reply topic and acted on.
+    #[serde(rename = "heard")]
+    // RENAME: last_answer_id
     pub heard: String,
+    /// Set while the leader fails to fetch answers from the service.
     pub answers_failure: Option<Failure>,
 }
 
-/// A channel.
+/// The row of a channel.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ChannelRecord {
     pub id: String,
@@ -169,22 +174,26 @@ pub struct ChannelRecord {
     pub name: String,
     pub destination: Destination,
     pub preferences: Preferences,
-    /// Signs its buttons and links.
+    /// The key that signs the buttons and links in its messages.
     pub secret_key: SecretBytes,
     pub set_at: Millis,
     pub progress: Progress,
 }
 
-/// Whether a trim at `age` has to leave this segment for a channel that is behind.
-pub(crate) fn is_awaited(state: &State, segment: &SegmentRecord, age: Millis) -> bool {
-    segment.newest >= age.minus(KEPT_MS) && state.channels().any(|row| row.progress.done.event < segment.last)
+/// Whether trimming must keep this segment (a run of events) because a channel has not received all of it. `age` is the clock that trimming
+/// uses as the current time.
+pub(crate) fn is_undelivered(state: &State, segment: &SegmentRecord, age: Millis) -> bool {
+    segment.newest >= age.minus(UNDELIVERED_KEPT_MS)
+        && state.channels().any(|row| row.progress.done.event < segment.last)
 }
 
+/// Finds a person's channel by name.
+///
 /// # Errors
 /// That person has no channel of that name.
 pub fn known<'a>(state: &'a State, owner: &UserName, name: &str) -> Result<&'a ChannelRecord, Rejected> {
     state.channel_named(owner, name).ok_or_else(|| {
-        let message = format!("{owner} has no channel {:?}", crate::limits::bounded(name));
+        let message = format!("{owner} has no channel {:?}", crate::limits::truncate_text(name));
         Rejected::new(Code::ChannelNotFound, message, "`stratavore notify list` shows them")
     })
 }

@@ -1,4 +1,9 @@
-//! The cluster-wide rows: the settings fixed at creation, and the clock that every entry advances.
+//! The cluster-wide rows: the cluster's settings, its clock and its nodes.
+//!
+//! Cluster time is the replicated clock, which follows the leader's timestamps in the log. A runner's hold is how long it may keep running
+//! while its host has no contact with the leader. Maintenance is an announced absence of the nodes, during which leases and holds are
+//! extended (widened). The incarnation is a number that each recovery (a restore from a backup, or a forced recovery of a lost quorum)
+//! raises. The digest is a hash over all rows, by which nodes check that their states are equal.
 
 use std::fmt;
 
@@ -9,8 +14,10 @@ use crate::id::{ClusterId, Incarnation, NodeId};
 use crate::identity::SpkiHash;
 use crate::time::Millis;
 
-/// Lease and hold lengths, replicated and fixed at init (P5, P7, P9, P13). All in milliseconds.
+/// The lengths of leases and holds in milliseconds, fixed when the cluster is created (rules P5, P7, P9, P13 in docs/protocol.md). A lease
+/// is how long a host counts as present after its last renewal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+// RENAME: LeaseSettings
 pub struct LeaseNumbers {
     pub ttl_ms: u64,
     pub renew_ms: u64,
@@ -25,17 +32,18 @@ impl Default for LeaseNumbers {
     }
 }
 
-/// P13: while it lasts the lease and every hold are longer by `hold_ms`, so that a planned absence of the control plane
-/// ends nothing.
+/// A period of maintenance. While it lasts, the lease and every hold are longer by `hold_ms`, so that no runner stops because the nodes are
+/// away (rule P13).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Maintenance {
-    /// State time. It only stops new extended grants; existing ones are honoured until the hosts prove that they have ended (P4).
+    /// The cluster time at which the leader stops granting extended leases. An extension that a host already has counts until the host
+    /// reports that it has dropped it (rule P4).
     pub until: Millis,
     pub hold_ms: u64,
-    /// The entry that requested the maintenance: decisions made before it say nothing about the maintenance.
+    /// The log index of the entry that began the maintenance. It lets apply recognise decisions that were made before the maintenance.
     pub at: u64,
-    /// Requested by a node before a planned stop; ends automatically once a quorum is stable. Not serialized while false, so that rows
-    /// of older versions keep their digest.
+    /// True if a node requested it before a planned stop; the leader then ends it once a quorum is stable. It is not serialized while
+    /// false, so that the digest of older rows stays the same.
     #[serde(skip_serializing_if = "is_false")]
     pub automatic: bool,
 }
@@ -45,18 +53,17 @@ const fn is_false(value: &bool) -> bool {
     !*value
 }
 
-/// A private key that never shows up in a log line and leaves memory zeroed.
+/// Secret bytes, such as a private key. `Debug` does not print them, and they are zeroed when dropped.
 #[derive(Clone, PartialEq, Eq, Serialize)]
 pub struct SecretBytes(Vec<u8>);
 
 impl SecretBytes {
-    /// Takes the bytes over.
     #[must_use]
     pub const fn new(bytes: Vec<u8>) -> Self {
         Self(bytes)
     }
 
-    /// The bytes, for the one place that signs or persists with them.
+    /// The secret itself. Call this only where the secret is used or persisted.
     #[must_use]
     pub fn reveal(&self) -> &[u8] {
         &self.0
@@ -82,11 +89,11 @@ impl Drop for SecretBytes {
 pub struct FormerCa {
     pub ca_cert_der: Vec<u8>,
     pub ca_key_der: SecretBytes,
-    /// State time.
+    /// The cluster time at which it was replaced.
     pub until: Millis,
 }
 
-/// Written at init, at a raised incarnation, when nodes join and go, for maintenance and at `cluster finalize`.
+/// The cluster's own row. It changes rarely, for example in a recovery, when nodes join or leave, and for maintenance.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ClusterRecord {
     pub id: ClusterId,
@@ -94,27 +101,28 @@ pub struct ClusterRecord {
     pub created_at: Millis,
     pub lease: LeaseNumbers,
     pub ca_cert_der: Vec<u8>,
-    /// Replicated state: voters and learners only.
+    /// The CA's private key. Like all replicated state it is sent to nodes only, never to hosts.
     pub ca_key_der: SecretBytes,
-    /// P22: determines the semantics of entries; raised by `cluster finalize` only.
+    /// The cluster version, which determines what entries do. Only `cluster finalize` raises it (rule P22).
     pub version: u32,
     /// The id the next node gets; ids are never reused.
     pub next_node: NodeId,
-    /// Log index of the entry that raised the incarnation, 0 in the first incarnation. Runners that became pending up to this index are
-    /// placed only after every host has listed its runners (P30).
+    /// The log index of the entry that last raised the incarnation, or 0 if none has. A runner that became pending up to this index is
+    /// placed only after every host has sent the list of its runners (rule P30).
     pub raised_at_index: u64,
     /// The latest maintenance, even if it is over.
     pub maintenance: Option<Maintenance>,
     /// Oldest first. Not serialized while empty, so that rows of older versions keep their digest.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub former_cas: Vec<FormerCa>,
-    /// Log index of the last removal of a node, which still has the current CA's key (P18). 0 = the key is not exposed.
+    /// The log index at which a node that knows the current CA's key was last removed (rule P18), or 0 if no removed node knows the key.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub ca_lost_at: u64,
-    /// The store of sessions has been used.
+    /// Whether the store, in which the nodes keep sessions, has ever been used.
     #[serde(skip_serializing_if = "is_false")]
     pub has_store: bool,
-    /// A user token without a role makes a developer. In a cluster of the first release it makes an admin, as it always has.
+    /// Whether the cluster was created by a release that has roles. If so, a user token that names no role gives the role developer;
+    /// otherwise it gives admin, as in the first release.
     #[serde(skip_serializing_if = "is_false")]
     pub began_with_roles: bool,
     /// Countable resources that belong to no host.
@@ -123,21 +131,23 @@ pub struct ClusterRecord {
     /// Limits on all placed runners together.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub quotas: crate::Quotas,
-    /// The `quotas` section of the configuration, as a leader last applied it. Until it changes, `quotas set` takes precedence.
+    /// The `quotas` section of the configuration, as a leader last applied it. Values from `quotas set` stay in force until that section
+    /// changes.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub configured_quotas: String,
 }
 
 impl Maintenance {
-    /// Ended at `now` at the latest.
+    /// The same maintenance, ending at `now` at the latest.
     #[must_use]
+    // RENAME: ended_by
     pub fn over(self, now: Millis) -> Self {
         Self { until: self.until.min(now), ..self }
     }
 }
 
 impl ClusterRecord {
-    /// Certificate and key of the CA whose nodes are trusted.
+    /// Certificate and key of the current CA.
     #[must_use]
     pub fn present_ca(&self) -> (&[u8], &SecretBytes) {
         (&self.ca_cert_der, &self.ca_key_der)
@@ -155,8 +165,9 @@ impl ClusterRecord {
         std::iter::once(self.present_ca()).chain(former)
     }
 
-    /// The hold that maintenance grants at state time `now`; 0 = no maintenance is active.
+    /// How much maintenance extends leases and holds at cluster time `now`, in milliseconds; 0 outside maintenance.
     #[must_use]
+    // RENAME: maintenance_extension_ms
     pub fn widening(&self, now: Millis) -> u64 {
         self.maintenance.filter(|maintenance| now < maintenance.until).map_or(0, |m| m.hold_ms)
     }
@@ -165,11 +176,12 @@ impl ClusterRecord {
 /// The fields that nearly every entry updates, in a separate row so that each entry writes little.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 pub struct ClockRecord {
-    /// Leader-stamped wall time, monotone but for `cluster clock reset` (P4).
+    /// Cluster time. It never goes back, except by `cluster clock reset` (rule P4).
     pub now: Millis,
-    /// The clock for age-based deletion: follows `now` at no more than one day per real hour (P4).
+    /// The clock by which old data is deleted. It follows `now`, but by at most one day per real hour, so that a wrong clock cannot delete
+    /// everything at once (rule P4).
     pub age: Millis,
-    /// P25: request ids (uuid v7) created before this are permanently unknown.
+    /// Request ids (UUID v7) created before this time are refused, because the cluster may have forgotten their replies (rule P25).
     pub dedup_floor: Millis,
 }
 
@@ -187,11 +199,11 @@ pub struct NodeAddresses {
 pub struct NodeRecord {
     pub id: NodeId,
     pub addresses: NodeAddresses,
-    /// Its newest key.
+    /// The hash of its newest public key.
     pub spki: SpkiHash,
     /// The program's version, for display.
     pub version: String,
-    /// P22: the newest cluster version that its program can apply.
+    /// The newest cluster version that its program can apply (rule P22).
     pub max_version: u32,
     pub joined_at: Millis,
     pub removed: bool,

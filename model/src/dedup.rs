@@ -1,4 +1,8 @@
-//! The dedup window (P25): a retry after a lost acknowledgement gets the first answer.
+//! The rows that make a retried request take effect only once (rule P25 in docs/protocol.md). The cluster remembers each request id with
+//! its reply, and a retry gets that reply again.
+//!
+//! The remembered rows are called the window. The `Trim` command removes the oldest, and raises a floor below which request ids are refused
+//! as too old.
 
 use serde::Serialize;
 use uuid::Uuid;
@@ -13,20 +17,19 @@ pub const WINDOW_MS: u64 = DAY_MS;
 /// Row count at which the oldest rows leave the window regardless of age.
 pub const WINDOW_ROWS: usize = 1_000_000;
 
-/// Hard limit, above which requests are refused: trimming is an explicit entry, so the rows may overshoot the window by what arrives
-/// between two trims.
+/// The row count at which new requests are refused. It is above [`WINDOW_ROWS`] because rows keep arriving between two trims.
 pub const ROWS_MAX: usize = WINDOW_ROWS + WINDOW_ROWS / 4;
 
-/// Maximum runner ids kept in a row; with more runners only the count is kept, and their rows name the request. 20 ids keep a row within
-/// 256 bytes.
+/// The most runner ids that a row stores, which keeps it within 256 bytes. For more runners it stores only the count; their ids are then
+/// found through the request id in the runners' own rows.
 pub const RUNNERS_KEPT: usize = 20;
 
-/// A first answer in at most 256 bytes; [`crate::Reply`] is rebuilt from it.
+/// The short form of a reply, at most 256 bytes, from which [`crate::Reply`] is rebuilt for a retry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub enum StoredReply {
     Done,
     Project(ProjectName),
-    /// `queued`: why they wait, as the first answer said it; empty = they do not.
+    /// `queued` is the reason why the runners had to wait, or empty if they did not.
     Launched {
         runners: Vec<RunnerId>,
         count: u32,
@@ -41,24 +44,26 @@ pub enum StoredReply {
     Token(TokenId),
 }
 
-/// One remembered request. Refusals are not remembered: nothing happened, a retry may try again.
+/// One remembered request. Refused requests are not remembered: they changed nothing, so a retry may be applied afresh.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct DedupRecord {
     pub actor: Actor,
     pub request_id: Uuid,
-    /// SHA-256 over the canonical command, without the ids that the API node generated.
+    /// The SHA-256 of the command, without the ids that the receiving node generated. It detects a request id that is reused for another
+    /// request.
     pub payload: [u8; 32],
-    /// State time of the first answer.
+    /// Cluster time of the first answer.
     pub at: Millis,
     pub reply: StoredReply,
 }
 
 impl DedupRecord {
-    /// The row's sort key in the window: the later of its arrival and the time in its id, so that trimming a row by age never raises the
-    /// floor above ids that are still fresh.
+    /// The time by which rows are ordered for trimming: the later of the row's creation and the time in its id. Trimming an old row then
+    /// never raises the floor above ids that are still fresh.
     #[must_use]
+    // RENAME: sort_time
     pub fn ordered_by(&self) -> Millis {
-        v7_time(&self.request_id).map_or(self.at, |minted| minted.max(self.at))
+        v7_time(&self.request_id).map_or(self.at, |id_time| id_time.max(self.at))
     }
 }
 

@@ -1,5 +1,7 @@
-//! Decides what follows when a runner's epoch ends. The decision depends only on what ended it and on what was requested. Reports,
-//! fences, reboots, drains, removals and operators' attestations all come here, in any order.
+//! Decides whether a runner starts again after an epoch (one start of it) has ended. Every command that ends a runner uses this table.
+//! The decision depends only on the cause (rows) and on what the user requested (columns), not on how the cluster learned of the end.
+//! The first two columns are the values of `--on-disconnect`: without contact to the leader, a `keep` runner runs on and a `stop` runner
+//! stops. The next two are values of `--restart`. Parking means that a session releases its host to resume later.
 //!
 //! ```text
 //!                                            --on-disconnect
@@ -10,25 +12,26 @@
 //! its host could not start it                stays      elsewhere  elsewhere   elsewhere  stays         at once
 //! its machine or the cluster                 stays (*)  elsewhere  elsewhere   elsewhere  stays         at once
 //! the drain of its host, a move, parking     -          at once    at once     at once    stays         at once
-//! want of memory, for an agent's session     elsewhere  elsewhere  elsewhere   elsewhere  stays         at once
+//! lack of memory, for an agent's session     elsewhere  elsewhere  elsewhere   elsewhere  stays         at once
 //! ```
 //!
-//! `stays`: the runner stays ended. `policy`: restarted after the back-off of `--restart`, which may give up. `elsewhere`: restarted on
-//! any host that fits, with a back-off that grows to five minutes and never gives up; a runner that ran restarts immediately the first
-//! time in a row. (*) A runner never known to run has nothing to lose and is queued again (P10).
+//! `stays`: the runner stays ended. `policy`: restarted after the back-off of `--restart`, which may give up. `elsewhere`: restarted on any
+//! host that fits, with a back-off that grows to five minutes and never gives up; the first restart after a machine failure is immediate.
+//! (*) A runner that was never reported running has no work to lose, and is queued again (rule P10 in docs/protocol.md).
 //!
-//! Nothing restarts until no process of the old epoch is left (P8). Until that is proven, the row remembers the decision.
+//! Nothing restarts until no process of the old epoch is left (rule P8). Until that is proven, the runner's record stores the decision.
 
 use crate::lifecycle::{End, HOST_REBOOTED};
 use crate::parking;
-use crate::restart::{RESTARTS_MAX, Retry, STABLE_MS, backoff, count_words};
+use crate::restart::{RESTARTS_MAX, Retry, STABLE_MS, backoff, format_restart_count};
 use crate::runner::{Exit, OnDisconnect, RestartPolicy, RunnerRecord, RunnerState, Want};
 use crate::time::Millis;
 
-pub(crate) mod before;
+pub(crate) mod version_5;
 
-/// The back-off after a lack of memory starts at 8 s, by which time the host has reported its memory pressure.
-const MEMORY_HEAD_START: u32 = 3;
+/// After a lack of memory the back-off skips this many doublings and starts at 8 s. By then the host has reported that it is short of
+/// memory, and is not chosen again.
+const MEMORY_BACKOFF_STEPS: u32 = 3;
 
 /// What ended an epoch: a row of the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,10 +43,11 @@ pub(crate) enum Cause {
     /// A person asked for it.
     Person,
     /// Its host could not start it. Another one may have the program, the directory, or room for a process.
-    NoStart,
-    /// Its machine, or the cluster on its behalf: no contact for its hold, a reboot, a shutdown, a dead shim, a removed host.
+    StartFailed,
+    /// The machine failed, or the cluster gave up on it: it had no contact for too long, rebooted, shut down or was removed, or the process
+    /// that supervises the runner died.
     Machine,
-    /// It was asked to restart, here or, because its host is being drained, elsewhere.
+    /// The cluster stopped it in order to start it again: for a restart, a move, parking, or the drain of its host.
     Drain,
     /// Its host or the kernel ended it for lack of memory, and it is a session that can resume.
     Memory,
@@ -51,12 +55,12 @@ pub(crate) enum Cause {
 
 /// What was asked for: a column of the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Asked {
+pub(crate) enum Requested {
     /// It is meant to run, with these policies.
     Run {
         on_disconnect: OnDisconnect,
         restart: RestartPolicy,
-        /// P10: it was known to run.
+        /// Whether its host ever reported it running (rule P10).
         ran: bool,
     },
     /// It has since been asked to stop.
@@ -65,30 +69,30 @@ pub(crate) enum Asked {
     Restart,
 }
 
-/// What follows: a cell of the table.
+/// What happens to the runner: a cell of the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Follows {
+pub(crate) enum Action {
     Stays,
     Policy,
     Elsewhere,
     AtOnce,
 }
 
-/// The table.
-pub(crate) const fn follows(cause: Cause, asked: Asked) -> Follows {
-    use Follows::{AtOnce, Elsewhere, Policy, Stays};
-    let (on_disconnect, restart, ran) = match asked {
-        Asked::Kill => return Stays,
-        Asked::Restart => return AtOnce,
-        Asked::Run { on_disconnect, restart, ran } => (on_disconnect, restart, ran),
+/// Looks up a cell of the table in the module comment.
+pub(crate) const fn action_for(cause: Cause, requested: Requested) -> Action {
+    use Action::{AtOnce, Elsewhere, Policy, Stays};
+    let (on_disconnect, restart, ran) = match requested {
+        Requested::Kill => return Stays,
+        Requested::Restart => return AtOnce,
+        Requested::Run { on_disconnect, restart, ran } => (on_disconnect, restart, ran),
     };
     match (cause, on_disconnect, restart) {
         (Cause::Success, _, RestartPolicy::Always) => Policy,
         (Cause::Failure, _, RestartPolicy::OnFailure | RestartPolicy::Always) => Policy,
         (Cause::Success | Cause::Failure | Cause::Person, ..) => Stays,
-        (Cause::NoStart | Cause::Machine, OnDisconnect::Stop, _) => Elsewhere,
+        (Cause::StartFailed | Cause::Machine, OnDisconnect::Stop, _) => Elsewhere,
         (Cause::Machine, OnDisconnect::Keep, _) if !ran => Elsewhere,
-        (Cause::NoStart | Cause::Machine, OnDisconnect::Keep, _) => Stays,
+        (Cause::StartFailed | Cause::Machine, OnDisconnect::Keep, _) => Stays,
         (Cause::Drain, ..) => AtOnce,
         (Cause::Memory, ..) => Elsewhere,
     }
@@ -98,8 +102,8 @@ impl Cause {
     /// Derives the cause from the reported end.
     pub(crate) fn of(runner: &RunnerRecord, end: &End) -> Self {
         let exit = end.exit.as_ref();
-        let said = exit.map(|exit| exit.reason.as_str()).filter(|reason| !reason.is_empty());
-        let word = said.unwrap_or(&end.reason).split(':').next().unwrap_or_default();
+        let exit_reason = exit.map(|exit| exit.reason.as_str()).filter(|reason| !reason.is_empty());
+        let word = exit_reason.unwrap_or(&end.reason).split(':').next().unwrap_or_default();
         match word {
             _ if parking::is_for_memory(runner, end) => Self::Memory,
             "" if exit.is_none() && runner.marks.moves => Self::Drain,
@@ -109,20 +113,22 @@ impl Cause {
                 _ => Self::Failure,
             },
             "signaled" | "oom" => Self::Failure,
-            "start_failed" | "workdir_missing" | "program_missing" => Self::NoStart,
-            // A request missing from the runner's row was made in history that a recovery has lost (P30).
+            "start_failed" | "workdir_missing" | "program_missing" => Self::StartFailed,
+            // The host reports that it was asked to stop the runner for a restart. The runner's row may lack that request, if a restore
+            // from a backup has lost it (rule P30).
             "restarted" | parking::PARKED => Self::Drain,
             "lease_expired" | "shim_lost" | "unkillable" | "host_shutdown" | "host_rebooted"
             | "host_fenced" | "host_removed" | "lost_with_host" | "declared_dead" => Self::Machine,
-            // killed, host_stopped, stopped, closed_while_lost, and any reason from a later version: a runner that a person may have
-            // wanted to end is never restarted.
+            // This covers killed, host_stopped, stopped, closed_while_lost, and any reason from a later version. A runner that a person may
+            // have wanted to end is never restarted.
             _ => Self::Person,
         }
     }
 }
 
-impl Asked {
-    /// Derived from the runner as it was when it ended. A move is not a request about the runner itself.
+impl Requested {
+    /// Reads the request from the runner's row as it was before the end. A move to another host does not count as a request to stop or
+    /// restart.
     pub(crate) fn of(runner: &RunnerRecord) -> Self {
         match (runner.want, runner.restart_wanted) {
             (Want::Stop { .. }, false) => Self::Kill,
@@ -144,34 +150,35 @@ pub(crate) enum Next {
     GaveUp,
     Again {
         retry: Retry,
-        /// For the event.
+        /// The reason that the restart event shows.
         why: String,
     },
 }
 
-/// Decides what follows when `runner`, not yet updated, ends like this at state time `now`.
+/// Decides what follows `end` at cluster time `now`. `runner` is the row before the end is recorded.
 pub(crate) fn decide(runner: &RunnerRecord, end: &End, now: Millis) -> Next {
     let retry = runner.retry.clone().unwrap_or_default();
-    // P4: a placement time in the future means that the clock has since been set back.
+    // A placement time in the future means that the clock has since been set back (rule P4).
     let stable = retry.placed_at > now || now.since(retry.placed_at) >= STABLE_MS;
     let before = if stable { Retry { attempts: 0, setbacks: 0, ..retry } } else { retry };
     let cause = Cause::of(runner, end);
-    // P11: the runner was placed under `keep` although `stop` was requested, so its host never ends it on its own. However long the
-    // earlier boot is silent, the runner may still run there, and only a person who knows more restarts it.
-    let may_live = end.reason == HOST_REBOOTED && runner.on_disconnect == OnDisconnect::Keep;
-    match follows(cause, Asked::of(runner)) {
-        Follows::Elsewhere if may_live && runner.spec.on_disconnect == OnDisconnect::Stop => Next::Stays,
-        Follows::Elsewhere if runner.is_command_unknown() => Next::Stays,
-        Follows::Stays => Next::Stays,
-        Follows::AtOnce => Next::Again { retry: before, why: end.reason.clone() },
-        Follows::Elsewhere => {
-            // A host that fails every start would get one runner after another, since it stays the emptiest.
-            let waited = match cause {
-                Cause::NoStart => Some(before.setbacks),
-                Cause::Memory => Some(before.setbacks.saturating_add(MEMORY_HEAD_START)),
+    // A host that cannot guarantee to kill a runner runs it as `keep`, even if `stop` was requested (rule P11). A new boot id may come from
+    // a clone of the machine, so such a runner may still run on the original. Only a person may restart it.
+    let may_still_run = end.reason == HOST_REBOOTED && runner.on_disconnect == OnDisconnect::Keep;
+    match action_for(cause, Requested::of(runner)) {
+        Action::Elsewhere if may_still_run && runner.spec.on_disconnect == OnDisconnect::Stop => Next::Stays,
+        Action::Elsewhere if runner.is_command_unknown() => Next::Stays,
+        Action::Stays => Next::Stays,
+        Action::AtOnce => Next::Again { retry: before, why: end.reason.clone() },
+        Action::Elsewhere => {
+            // Back off even after the first failed start. A host that fails every start stays the emptiest, so it would otherwise be given
+            // one runner after another.
+            let backoff_steps = match cause {
+                Cause::StartFailed => Some(before.setbacks),
+                Cause::Memory => Some(before.setbacks.saturating_add(MEMORY_BACKOFF_STEPS)),
                 _ => before.setbacks.checked_sub(1),
             };
-            let delay_ms = waited.map_or(0, backoff);
+            let delay_ms = backoff_steps.map_or(0, backoff);
             let why = match delay_ms {
                 0 => end.reason.clone(),
                 _ => format!("{}; again in {} s", end.reason, delay_ms / 1000),
@@ -179,7 +186,7 @@ pub(crate) fn decide(runner: &RunnerRecord, end: &End, now: Millis) -> Next {
             let setbacks = before.setbacks.saturating_add(1);
             Next::Again { retry: Retry { setbacks, ..before }.after(now, delay_ms), why }
         }
-        Follows::Policy => by_policy(runner, end, before, now),
+        Action::Policy => by_policy(runner, end, before, now),
     }
 }
 
@@ -190,10 +197,14 @@ fn by_policy(runner: &RunnerRecord, end: &End, before: Retry, now: Millis) -> Ne
     }
     let delay_ms = backoff(before.attempts);
     let attempts = before.attempts.saturating_add(1);
-    let unsaid = || Exit { reason: end.reason.clone(), ..Exit::default() };
-    let how = end.exit.clone().unwrap_or_else(unsaid).words();
-    let why =
-        format!("{}: {how}; {} in {} s", policy.as_str(), count_words(policy, attempts), delay_ms / 1000);
+    let exit_from_reason = || Exit { reason: end.reason.clone(), ..Exit::default() };
+    let how = end.exit.clone().unwrap_or_else(exit_from_reason).words();
+    let why = format!(
+        "{}: {how}; {} in {} s",
+        policy.as_str(),
+        format_restart_count(policy, attempts),
+        delay_ms / 1000
+    );
     Next::Again { retry: Retry { attempts, setbacks: 0, ..before }.after(now, delay_ms), why }
 }
 

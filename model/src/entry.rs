@@ -1,4 +1,4 @@
-//! What the log carries.
+//! The entries of the Raft log, as the state machine receives them.
 
 use uuid::Uuid;
 
@@ -6,20 +6,21 @@ use crate::command::Command;
 use crate::identity::Actor;
 use crate::time::Millis;
 
-/// One proposal: who, when, under which request, what.
+/// One proposed command, with its sender, time and request id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     pub actor: Actor,
-    /// P25: set on every mutation by a user; a retry carries the same one.
+    /// Set whenever a user asks for a change. A retry carries the same id, so that it takes effect only once (rule P25 in
+    /// docs/protocol.md).
     pub request_id: Option<Uuid>,
-    /// The proposer's wall time; state takes the later of this and its own (P4).
+    /// The wall time of the proposal. The replicated clock moves forward to it, but never back (rule P4).
     pub at: Millis,
-    /// P7: set by leader loops; apply refuses the entry when it was appended in another term.
+    /// For a decision of the leader, the Raft term in which it was made. The entry is refused if it was appended in another term (rule P7).
     pub term: Option<u64>,
     pub command: Command,
 }
 
-/// Where the log has the entry.
+/// The position of an entry in the Raft log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogPosition {
     pub index: u64,

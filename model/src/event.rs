@@ -1,4 +1,11 @@
-//! Events: numbered records of what happened, named in the past tense. The replicated event log is the outbox.
+//! Events: numbered records of what has happened, which commands emit. They form a replicated log, from which the leader exports them to
+//! Postgres and RabbitMQ.
+//!
+//! The audit chain is the event log with each event hashed together with the previous one, which makes tampering detectable. An epoch is
+//! one start of a runner. A fence is the leader's declaration that runners on a silent host are dead, so that they may start elsewhere; it
+//! is said to cover those runners. A recovery is a restore from a backup or a forced recovery of a lost quorum; both can lose the newest
+//! log entries. A parked session has released its host, and resumes later. Canonical bytes are the one deterministic serialisation of a
+//! value. Cluster time is the replicated clock, which follows the leader's timestamps in the log.
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,7 +19,7 @@ use crate::time::Millis;
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $variant:ident = $text:literal,)*) => {
-        /// What happened. Audit chain links hash a kind's number, so this enum is append only.
+        /// What happened. The audit chain hashes each kind's position in this enum, so new kinds must be added at the end.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
         pub enum EventKind {
             $($(#[$doc])* $variant,)*
@@ -37,7 +44,7 @@ kinds! {
     ProjectCreated = "project.created",
     QuotaSet = "quota.set",
     RunnerLaunched = "runner.launched",
-    /// It waits, with the reason.
+    /// The runner has to wait; the event's reason says why.
     RunnerQueued = "runner.queued",
     RunnerPlaced = "runner.placed",
     RunnerStarted = "runner.started",
@@ -48,24 +55,26 @@ kinds! {
     RunnerFailed = "runner.failed",
     RunnerLost = "runner.lost",
     RunnerRecovered = "runner.recovered",
-    /// A fence covers this epoch: none of its processes is running (P7).
+    /// A fence has declared that no process of this epoch is running (rule P7 in docs/protocol.md).
     RunnerFenced = "runner.fenced",
-    /// An operator attests its end (P15).
+    /// An operator has declared that the runner has ended (rule P15).
     RunnerDeclaredDead = "runner.declared_dead",
     RunnerRestarted = "runner.restarted",
-    /// A runner that the cluster did not know was given a project (P14).
+    /// A runner that the cluster did not know was given a project (rule P14).
     RunnerAdopted = "runner.adopted",
     HostJoined = "host.joined",
     HostReady = "host.ready",
     HostUnreachable = "host.unreachable",
-    /// Its host epoch has ended (P7).
+    /// The host was fenced, and must be admitted anew (rule P7).
     HostFenced = "host.fenced",
-    /// Each of the host's shims enforces its own deadline (P13).
+    /// The host has confirmed that its runners stop at a deadline if it loses contact, so it can be fenced from now on (rule P13).
     HostLeaseBounded = "host.lease_bounded",
-    /// An operator attests that nothing is running on it (P30).
+    /// An operator attests that nothing is running on it (rule P30).
     HostDeclaredDead = "host.declared_dead",
-    /// Whatever it ran before the recovery is past its hold (P30).
-    HostListForgone = "host.list_forgone",
+    /// After a recovery, the cluster has stopped waiting for this host's list of runners, because they must all have stopped by now
+    /// (rule P30).
+    #[serde(rename = "HostListForgone")]
+    HostWaitEnded = "host.list_forgone",
     HostDraining = "host.draining",
     HostCordoned = "host.cordoned",
     HostUncordoned = "host.uncordoned",
@@ -77,21 +86,22 @@ kinds! {
     UserJoined = "user.joined",
     NodeJoined = "node.joined",
     NodeRemoved = "node.removed",
-    /// Its state is not the majority's: it serves nothing (P24).
+    /// The node's state differs from the majority's, so it serves nothing (rule P24).
     NodeQuarantined = "node.quarantined",
-    /// It copied another node's state (P24).
+    /// It copied another node's state (rule P24).
     NodeRebuilt = "node.rebuilt",
-    /// Its clock is off the other voters' (P4).
+    /// The node's clock differs from those of the other voters (rule P4).
     NodeClockOff = "node.clock_off",
-    /// An identity was reserved for the node that will restore a backup (P18).
+    /// An identity was reserved for the node that will restore a backup (rule P18).
     NodeReserved = "node.reserved",
-    /// Keys that were removed after a backup was taken (P30).
-    KeysCut = "keys.cut",
+    /// A restore has revoked the keys that were removed after its backup was taken (rule P30).
+    #[serde(rename = "KeysCut")]
+    KeysRevoked = "keys.cut",
     ClusterInitialized = "cluster.initialized",
     ClusterRecovered = "cluster.recovered",
     ClusterFinalized = "cluster.finalized",
     ClusterMaintenance = "cluster.maintenance",
-    /// A person discarded events that had not reached Postgres or RabbitMQ (P26).
+    /// A person discarded events that had not reached Postgres or RabbitMQ (rule P26).
     HistoryDropped = "history.dropped",
     /// Needs attention: the reason says why.
     SystemAlert = "system.alert",
@@ -99,17 +109,17 @@ kinds! {
     CommandApplied = "command.applied",
     /// A person's command that changed nothing at all; the reason names it.
     CommandRefused = "command.refused",
-    /// A removed node has the previous CA's key (P18).
+    /// The CA was replaced, because a removed node knows the previous CA's key (rule P18).
     ClusterCaChanged = "cluster.ca_changed",
-    /// The reason of every event of a session is the session's id.
+    /// In this and all other session events, the reason is the session's id.
     SessionCreated = "session.created",
     SessionResumed = "session.resumed",
     SessionMoved = "session.move_requested",
     SessionTurnEnded = "session.turn_ended",
-    /// It has begun to wait for a person.
+    /// The session has begun to wait for a person.
     SessionWaited = "session.asked",
     SessionFailed = "session.failed",
-    /// An epoch is over, and its host has stored what it could.
+    /// An epoch of the session is over, and its host has saved all that it could.
     SessionStored = "session.stored",
     SessionAdopted = "session.adopted",
     SessionDeleted = "session.deleted",
@@ -119,7 +129,7 @@ kinds! {
     TerminalUsed = "terminal.used",
     UserChanged = "user.changed",
     UserRemoved = "user.removed",
-    /// The reason of every event of a schedule begins with its id.
+    /// In this and all other schedule events, the reason begins with the schedule's id.
     ScheduleCreated = "schedule.created",
     ScheduleFired = "schedule.fired",
     ScheduleSkipped = "schedule.skipped",
@@ -129,25 +139,25 @@ kinds! {
     BudgetSet = "budget.set",
     BudgetWarned = "budget.warned",
     BudgetExhausted = "budget.exhausted",
-    /// A budget has stopped or parked a runner that no proxy holds back.
+    /// A budget has stopped or parked a runner whose model requests bypass the proxy, and so cannot be held back.
     BudgetEnforced = "budget.enforced",
-    /// By a new period, or by a person.
+    /// A budget's spending was reset, by a new period or by a person.
     BudgetRenewed = "budget.renewed",
     BudgetRemoved = "budget.removed",
     PricesSet = "prices.set",
     /// The runner has released its host and is pending; the reason says why.
     RunnerParked = "runner.parked",
-    /// It is short of memory, and gets no new runners.
+    /// The host is short of memory, and gets no new runners.
     HostPressureBegan = "host.pressure_began",
     HostPressureEnded = "host.pressure_ended",
     HostTainted = "host.tainted",
     HostResourcesSet = "host.resources_set",
     ClusterResourcesSet = "cluster.resources_set",
-    /// The reason of every event of a question begins with the question's id, and contains none of its text.
+    /// In this and all other question events, the reason begins with the question's id. It never contains the question's text.
     QuestionOpened = "question.opened",
-    /// Its first answer.
+    /// The question has received its first answer.
     QuestionAnswered = "question.answered",
-    /// The end of every question, with an answer or without.
+    /// The question has ended, with or without an answer.
     QuestionClosed = "question.closed",
     PolicyAdded = "policy.added",
     PolicyRemoved = "policy.removed",
@@ -182,7 +192,7 @@ pub struct UnknownEventKind(String);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RecordedEvent {
     pub id: EventId,
-    /// State time when it happened.
+    /// Cluster time when it happened.
     pub at: Millis,
     pub actor: Actor,
     pub kind: EventKind,
@@ -197,12 +207,12 @@ pub struct RecordedEvent {
     /// Set on the first event of a person's request. Not serialized otherwise, so that older segments keep their bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub audit: Option<Box<AuditRecord>>,
-    /// Its link of the audit chain, once it is counted.
+    /// The event's hash in the audit chain. It is set when the entry commits.
     #[serde(skip)]
     pub link: Option<Link>,
 }
 
-/// A run of consecutive events, the unit in which the event log is counted and trimmed (P26).
+/// A run of consecutive events, the unit in which the event log is counted and trimmed (rule P26).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct SegmentRecord {
     pub first: EventId,
@@ -210,9 +220,9 @@ pub struct SegmentRecord {
     pub count: u32,
     /// Canonical size of its events: the same number on every node, close to their size on disk.
     pub bytes: u64,
-    /// State time of the newest.
+    /// The cluster time of its newest event.
     pub newest: Millis,
-    /// All its events have links, or none has.
+    /// The hashes at both ends of the segment. Either all of its events are in the audit chain, or none is.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub chain: Option<ChainRecord>,
 }

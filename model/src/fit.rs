@@ -1,4 +1,8 @@
-//! Whether a runner fits a host: the one set of predicates behind planning, explaining and the check in apply.
+//! Whether a runner fits on a host. The scheduler's planning, its explanations and the final check when a placement is applied all use
+//! these predicates, so they cannot disagree.
+//!
+//! A slot is a unit of a host's capacity; a runner takes one by default. A group is a named set of runners that are placed with regard to
+//! each other. A taint is a tag on a host that keeps away runners that do not tolerate it.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -20,13 +24,13 @@ pub struct Need<'a> {
     pub labels: &'a Labels,
     /// The only host it may run on.
     pub pinned: Option<HostId>,
-    /// What a session needs of the host's features.
+    /// The feature that the host must report, such as `program:claude`; only sessions need one.
     pub feature: Option<&'a String>,
     pub isolation: crate::Isolation,
 }
 
 impl<'a> Need<'a> {
-    /// Of a runner.
+    /// The needs of a runner.
     #[must_use]
     pub fn of(runner: &'a RunnerRecord) -> Self {
         Self::of_spec(&runner.spec, runner.pinned)
@@ -47,7 +51,7 @@ impl<'a> Need<'a> {
         }
     }
 
-    /// Equal for needs that the same hosts meet, as long as groups play no part. Never stored.
+    /// A hash that is equal for two needs that the same hosts satisfy, apart from conditions on groups. It is never stored.
     #[must_use]
     pub fn fingerprint(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
@@ -56,7 +60,7 @@ impl<'a> Need<'a> {
     }
 }
 
-/// Why a runner does not fit a host. In the order of checking: the cheap and lasting reasons first.
+/// A reason why a runner does not fit a host. The variants are in the order of checking: cheap and lasting reasons come first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum Misfit {
     Removed,
@@ -65,7 +69,7 @@ pub enum Misfit {
     OtherHost,
     Labels,
     Tainted,
-    /// A requirement that is not about a group.
+    /// The host fails a `--require` or `--forbid` condition that does not name a group.
     Condition,
     Program,
     Isolation,
@@ -75,13 +79,13 @@ pub enum Misfit {
     Resource,
     /// The runner forbids a group that is on the host, or a runner there forbids its group.
     AntiAffinity,
-    /// It requires a group that is not there.
+    /// The runner requires a group that has no runner on the host.
     Affinity,
     Pressure,
 }
 
 impl Misfit {
-    /// Every predicate.
+    /// Every reason, in the order of checking.
     pub const ALL: [Self; 16] = [
         Self::Removed,
         Self::NotReady,
@@ -101,7 +105,7 @@ impl Misfit {
         Self::Pressure,
     ];
 
-    /// A short stable word.
+    /// The stable name that messages and JSON use.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -133,7 +137,7 @@ impl Misfit {
         )
     }
 
-    /// Whether `host`, carrying `load`, fails `need` in this respect.
+    /// Whether this reason keeps a runner with `need` off `host`, whose runners already use `load`.
     #[must_use]
     #[inline]
     pub fn applies(self, host: &HostRecord, load: &HostLoad, need: &Need<'_>) -> bool {
@@ -174,7 +178,7 @@ pub fn misfit(host: &HostRecord, load: &HostLoad, need: &Need<'_>) -> Option<Mis
     Misfit::ALL.into_iter().find(|misfit| misfit.applies(host, load, need))
 }
 
-/// Whether the need fits no host, even one that is ready and empty: a runner that can never fit must not block others.
+/// Whether no host could take the runner even if it were ready and empty. Such a runner must not block those behind it in the queue.
 #[must_use]
 pub fn fits_nowhere<'a>(hosts: impl IntoIterator<Item = &'a HostRecord>, need: &Need<'_>) -> bool {
     let lasting = |misfit: &Misfit| !matches!(misfit, Misfit::NotReady | Misfit::Cordoned | Misfit::Pressure);

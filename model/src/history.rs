@@ -1,9 +1,12 @@
-//! Tracks how far events have been exported: to Postgres, or without it to the broker. Unexported events must not be trimmed, so space
-//! for them is kept by refusing commands that create more (P26, P28).
+//! Tracks how far the leader has exported the event log: to Postgres or, without Postgres, directly to the RabbitMQ broker. The events that
+//! are not exported yet are the backlog. They must not be trimmed, so commands that would add more are refused when the backlog nears its
+//! limit (rules P26, P28 in docs/protocol.md).
+//!
+//! Messages to the broker are ordered per key, which names a runner, host or project.
 
 use serde::Serialize;
 
-use crate::command::{Command, Growth};
+use crate::command::{BacklogRefusal, Command};
 use crate::id::EventId;
 use crate::identity::Actor;
 use crate::reply::{Code, Rejected};
@@ -11,34 +14,34 @@ use crate::state::State;
 use crate::time::Millis;
 use crate::tx::Tx;
 
-/// P26: limit on the event log's canonical bytes, unless the leader's configuration sets another.
+/// The default limit on the size of the event log in bytes; the leader's configuration can set another (rule P26).
 pub const EVENT_BYTES_MAX: u64 = 4 * 1024 * 1024 * 1024;
 
-/// Maximum waiting keys in one [`RelayCursor`]: small enough to be repeated in every progress note.
+/// The most blocked keys in one [`RelayCursor`]. The whole cursor goes into the Raft log with each update, so it must stay small.
 pub const HELD_MAX: usize = 256;
 
-/// Exists while events are exported. The leader writes it occasionally, not for every event.
+/// The export's progress. This row exists only while events are exported, and the leader updates it occasionally, not for every event.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct HistoryRecord {
     /// This event and all before it have been exported, and may be trimmed here.
     pub upto: EventId,
-    /// State time of that event.
+    /// Cluster time of that event.
     pub at: Millis,
-    /// Bound of [`Backlog::bytes`].
+    /// The limit on [`Backlog::bytes`].
     pub bytes_max: u64,
-    /// An alarm was raised because half of the limit is reached.
+    /// Whether an alert has been emitted because the backlog has reached half of the limit.
     pub alarmed: bool,
     /// A person discarded the unexported events up to and including this one.
     pub dropped: Option<EventId>,
-    /// Without Postgres: where the relay to the broker resumes.
+    /// Where sending to the broker resumes. It is set only in a cluster without Postgres.
     pub relay: Option<RelayCursor>,
 }
 
-/// The events that the broker has (P28): all up to `upto`, except for the waiting keys.
+/// Which events the broker has received: all up to `upto`, except those of the keys in `held` (rule P28).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct RelayCursor {
     pub upto: EventId,
-    /// At most [`HELD_MAX`].
+    /// The blocked keys, at most [`HELD_MAX`].
     pub held: Vec<Held>,
 }
 
@@ -53,9 +56,9 @@ pub struct Held {
 /// Events that have not been exported yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Backlog {
-    /// Canonical bytes, by whole segments.
+    /// The size of the backlog, rounded up to whole segments (runs of consecutive events).
     pub bytes: u64,
-    /// 0 = events are not exported, and trimming keeps the log within its limits.
+    /// The limit, or 0 if events are not exported; trimming alone then keeps the log small.
     pub bytes_max: u64,
 }
 
@@ -66,13 +69,13 @@ impl Backlog {
         self.reaches(2)
     }
 
-    /// From three quarters of the limit on, manual starts are refused.
+    /// Whether the backlog has reached three quarters of the limit, from where users' launches and restarts are refused.
     #[must_use]
     pub const fn holds_back_launches(self) -> bool {
         self.reaches(3)
     }
 
-    /// The remaining space is reserved for ends, reports, and remedies.
+    /// Whether the backlog has reached the limit. Only essential commands, such as kills and hosts' reports, are accepted then.
     #[must_use]
     pub const fn is_full(self) -> bool {
         self.reaches(4)
@@ -82,7 +85,7 @@ impl Backlog {
         self.bytes_max > 0 && self.bytes.saturating_mul(4) >= self.bytes_max.saturating_mul(quarters)
     }
 
-    /// Of the bound.
+    /// The backlog as a percentage of the limit.
     #[must_use]
     pub fn percent(self) -> u64 {
         self.bytes.saturating_mul(100).checked_div(self.bytes_max).unwrap_or(0)
@@ -99,12 +102,12 @@ impl State {
     }
 }
 
-/// P26: refuses commands that create more events while the backlog is nearly full. In this version no user is exempt.
-pub(crate) fn check_room(tx: &Tx<'_>, command: &Command) -> Result<(), Rejected> {
-    let backlog = match (command.growth(), tx.actor) {
-        (Growth::Needed, _) => return Ok(()),
-        (Growth::Start, Actor::User(_)) => tx.state().backlog(),
-        (Growth::Start | Growth::Optional, _) => {
+/// Refuses a command if the backlog is too full for commands of its kind (rule P26). No user is exempt.
+pub(crate) fn check_backlog(tx: &Tx<'_>, command: &Command) -> Result<(), Rejected> {
+    let backlog = match (command.backlog_refusal(), tx.actor) {
+        (BacklogRefusal::Never, _) => return Ok(()),
+        (BacklogRefusal::WhenNearlyFull, Actor::User(_)) => tx.state().backlog(),
+        (BacklogRefusal::WhenNearlyFull | BacklogRefusal::WhenFull, _) => {
             let backlog = tx.state().backlog();
             if !backlog.is_full() {
                 return Ok(());

@@ -1,4 +1,10 @@
-//! Hosts: machines that run things.
+//! The row of a host: a machine whose agent runs commands for the cluster.
+//!
+//! A host renews a lease with the leader to show that it is present. A host epoch is the period from a host's admission until it reboots or
+//! is fenced. A fence is the leader's declaration that runners on a silent host are dead, so that they may start elsewhere; it is said to
+//! cover those runners. An epoch is one start of a runner. A shim is the process on a host that supervises one runner and kills it at its
+//! deadline. A runner's hold is how long it may keep running while its host has no contact with the leader. A recovery is a restore from a
+//! backup or a forced recovery of a lost quorum; both can lose the newest log entries.
 
 use std::collections::BTreeMap;
 
@@ -9,19 +15,20 @@ use crate::id::{Epoch, HostId, HostName, NodeId, RunnerId};
 use crate::identity::SpkiHash;
 use crate::time::Millis;
 
-/// `key -> value`, of hosts and as a requirement of runners.
+/// Key-value tags that a host has, or that a runner requires of its host.
 pub type Labels = BTreeMap<String, String>;
 
-/// Slots of a host whose agent named no number: roughly what a machine holds of idle sessions.
+/// The number of slots (units of capacity, one per runner by default) of a host whose agent names none. A machine holds roughly this many
+/// idle sessions.
 pub const SLOTS_DEFAULT: u32 = 1000;
 
-/// Where a host stands.
+/// The connection state of a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum HostState {
-    /// Has a registered key, never connected.
+    /// The host has registered its key, but has never connected.
     Joined,
     Ready,
-    /// No renewal for 1.01 leases; its runners are shown as lost (P7).
+    /// The host has not renewed its lease for 1.01 lease lengths. Its runners are shown as lost (rule P7 in docs/protocol.md).
     Unreachable,
     Removed,
 }
@@ -39,7 +46,8 @@ impl HostState {
     }
 }
 
-/// How a host can end a process tree whose agent and shim are gone (P11).
+/// The mechanism by which a host kills a runner's whole process tree, even if agent and shim have died (rule P11). `Weak` means that it has
+/// none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize)]
 pub enum Fence {
     /// Not reported yet.
@@ -51,7 +59,7 @@ pub enum Fence {
 }
 
 impl Fence {
-    /// P11: whether a shim's death is guaranteed to end the process tree. Unknown guarantees nothing.
+    /// Whether a shim's death is guaranteed to end the process tree (rule P11). Unknown guarantees nothing.
     #[must_use]
     pub const fn is_strong(self) -> bool {
         matches!(self, Self::PidNamespace | Self::Cgroup)
@@ -68,7 +76,7 @@ impl Fence {
         }
     }
 
-    /// The inverse of [`Self::as_str`]; an unknown word promises nothing, so it is `Unknown`.
+    /// The inverse of [`Self::as_str`]. An unknown word gives `Unknown`, which guarantees nothing.
     #[must_use]
     pub fn from_text(text: &str) -> Self {
         match text {
@@ -83,9 +91,9 @@ impl Fence {
 /// What an agent reports about its machine when it connects.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct HostFacts {
-    /// 0 = keep the value from the join.
+    /// The number of slots; 0 keeps the number that the host joined with.
     pub slots: u32,
-    /// 0 = not known; nothing that reserves cpu fits then.
+    /// Thousandths of a core. 0 means unknown, and then no runner that reserves CPU fits.
     pub cpu_milli: u64,
     /// 0 = not known; nothing that reserves memory fits then.
     pub memory_bytes: u64,
@@ -93,13 +101,13 @@ pub struct HostFacts {
     pub fence: Fence,
 }
 
-/// P13: whether the shims of a host enforce deadlines.
+/// Whether the shims of a host enforce deadlines (rule P13).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum LeaseBound {
-    /// The only host: its shims have no deadlines, and none of its runners is fenced.
+    /// This is the cluster's only host. Its shims have no deadlines, and its runners are never fenced.
     Unbounded,
-    /// No longer the only host: it gets bounded grants, but none of its runners is fenced until all its shims are known to have a
-    /// deadline.
+    /// A second host has joined. This host now gets leases with deadlines, but its runners cannot be fenced until it confirms that all its
+    /// shims have one.
     Bounding,
     Bounded,
 }
@@ -116,21 +124,22 @@ impl LeaseBound {
     }
 }
 
-/// The lease that belongs to a host epoch (P3, P9).
+/// The lease that belongs to a host epoch (rules P3, P9).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct HostLease {
     pub ttl_ms: u64,
     pub bound: LeaseBound,
-    /// P13: the longest hold that maintenance may have granted and that the host has not proved ended; 0 = none.
+    /// The longest extension of lease and holds that the host may have received during cluster maintenance, and has not confirmed dropping;
+    /// 0 if none (rule P13).
     pub widened_ms: u64,
 }
 
-/// P8: a reboot that is not confirmed yet.
+/// A reboot that is not confirmed yet: the new boot id may come from a clone of a machine that still runs (rule P8).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Reboot {
-    /// The host epoch of the earlier boot: no renewal of it may arrive for the length of the holds.
+    /// The host epoch of the earlier boot. The reboot is confirmed if no renewal for it arrives for the length of the holds.
     pub old: Epoch,
-    /// The entry that brought the new boot id; runners placed before it died with the earlier boot.
+    /// The entry that recorded the new boot id. Runners placed before it belong to the earlier boot.
     pub at: Epoch,
 }
 
@@ -146,43 +155,46 @@ pub struct HostRecord {
     pub memory_bytes: u64,
     pub features: Vec<String>,
     pub fence: Fence,
-    /// From the newest connection; empty until the first.
+    /// The kernel's boot id, from the newest connection; empty until the first.
     pub boot_id: String,
-    /// The previous boot id: a return to it means that two machines share this identity (P8).
+    /// The previous boot id: a return to it means that two machines share this identity (rule P8).
     pub previous_boot_id: String,
-    /// P3; none until the first connection, after a fence until the host has listed, and after removal.
+    /// The current host epoch (rule P3). It is `None` before the first connection, from a fence until the host has reconnected, and after
+    /// removal.
     pub host_epoch: Option<Epoch>,
-    /// The host epoch that ended last, while it has no successor: further coverage names it (P7).
+    /// The host epoch that ended last, until the host gets a new one. Later fences for runners with longer holds name it (rule P7).
     pub fenced: Option<Epoch>,
-    /// P3: epochs that a fence covered and that no full list has shown dead yet.
+    /// The epochs that a fence has covered. The host is not admitted again while it reports one of them as running (rule P3).
     pub covered: BTreeMap<RunnerId, Epoch>,
     pub rebooted: Option<Reboot>,
     pub lease: HostLease,
-    /// P30: the host has not listed its runners since the incarnation was raised.
+    /// True from a recovery until the host has sent the full list of its runners (rule P30).
     pub unlisted: bool,
-    /// Incremented by the agent, and stored on its disk (P14).
+    /// The number of the newest connection. The agent increments it and stores it on its disk (rule P14).
     pub connection: u64,
-    /// The node that proposed the newest connection.
+    /// The node that the host last connected to.
     pub gateway: Option<NodeId>,
     pub cordoned: bool,
-    /// P8: two machines alternated under this identity, and the host has not been uncordoned since.
+    /// Whether two machines have alternated under this identity (rule P8). Uncordoning the host clears it.
     pub cloned: bool,
     /// Cordoned in order to be emptied: runners that may run elsewhere were asked to move.
     pub draining: bool,
-    /// Its newest key.
+    /// The hash of its newest public key.
     pub spki: SpkiHash,
     pub joined_at: Millis,
     /// When `state` was entered.
     pub since: Millis,
     pub agent_version: String,
-    /// Number of runners that it reported and the cluster did not know (P14), since the incarnation was raised. Not serialized while 0,
-    /// as before cluster version 6.
+    /// How many runners the host has reported since the last recovery that the cluster did not know (rule P14). It is not serialized while
+    /// 0, so that the hash of older rows stays the same.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    #[serde(rename = "strangers")]
+    // RENAME: unknown_runners
     pub strangers: u32,
     /// Countable resources that an operator has declared.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub resources: Amounts,
-    /// Sorted. A runner has to tolerate all of them.
+    /// Sorted tags that keep away every runner that does not tolerate all of them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub taints: Vec<String>,
     /// Its agent reports that it is short of memory.
@@ -191,7 +203,7 @@ pub struct HostRecord {
 }
 
 impl HostRecord {
-    /// A host of which only the id and key are known.
+    /// A host that has joined but not connected yet.
     pub(crate) fn new(id: HostId, name: HostName, spki: SpkiHash, ttl_ms: u64, now: Millis) -> Self {
         Self {
             id,

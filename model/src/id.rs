@@ -1,4 +1,7 @@
-//! Identifiers: validated on the way in, ordered, cheap to copy.
+//! The types of ids and names. They are validated when parsed, ordered, and cheap to clone.
+//!
+//! The incarnation is a number that each recovery (a restore from a backup, or a forced recovery of a lost quorum) raises. Epochs and event
+//! ids begin with it, so they keep growing even when a recovery loses log entries.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,7 +10,7 @@ use std::sync::Arc;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Crockford base32 in lowercase: no `i`, `l`, `o`, `u`, so that an id read aloud survives.
+/// Crockford base32 in lowercase. It has no `i`, `l`, `o` or `u`, which are easily confused when read aloud.
 pub const ID_ALPHABET: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
 
 /// Names are used as DNS labels, AMQP routing words, metric labels and path parts: 63 bytes fits all of them.
@@ -27,7 +30,7 @@ pub enum IdError {
     Number { what: &'static str, text: String, expected: &'static str },
 }
 
-/// Ids are fixed-size text; a bounded excerpt of a wrong one is enough for the message.
+/// The first 80 characters of invalid input, which are enough for an error message.
 fn excerpt(text: &str) -> String {
     text.chars().take(80).collect()
 }
@@ -40,7 +43,7 @@ fn is_name(text: &str) -> bool {
         && bytes.iter().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || *b == b'-')
 }
 
-/// `$text` gives the text form.
+/// Implements serde for a type through its text form, which `$text` returns.
 macro_rules! text_serde {
     ($type:ident, $text:expr) => {
         impl Serialize for $type {
@@ -150,27 +153,27 @@ macro_rules! name {
 }
 
 fixed_id!(
-    /// A cluster, for its whole life.
+    /// Identifies a cluster for its whole life.
     ClusterId, 16, "cluster id"
 );
 fixed_id!(
-    /// A runner, through all its epochs.
+    /// Identifies a runner through all its restarts.
     RunnerId, 10, "runner id"
 );
 fixed_id!(
-    /// A host, from its join to its removal.
+    /// Identifies a host from its join to its removal.
     HostId, 10, "host id"
 );
 fixed_id!(
-    /// A join token (not its secret).
+    /// Identifies a join token. It is not the token's secret.
     TokenId, 10, "token id"
 );
 name!(
-    /// A project; its name is its identity.
+    /// A project's name, which is also its id.
     ProjectName, "project name"
 );
 name!(
-    /// A user; the name is the identity.
+    /// A user's name, which is also the user's id.
     UserName, "user name"
 );
 name!(
@@ -201,7 +204,8 @@ impl FromStr for NodeId {
     }
 }
 
-/// P1: raised by restore and forced recovery only; equal `n` with another nonce is a foreign cluster.
+/// The cluster's incarnation (rule P1 in docs/protocol.md). Two clusters with the same `n` and different nonces are unrelated, for example
+/// two restores of one backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Incarnation {
     /// Counts from 1.
@@ -210,7 +214,7 @@ pub struct Incarnation {
     pub nonce: [u8; 16],
 }
 
-fn dotted<const N: usize>(text: &str) -> Option<[u64; N]> {
+fn parse_dotted<const N: usize>(text: &str) -> Option<[u64; N]> {
     let mut numbers = [0; N];
     let mut parts = text.split('.');
     for number in &mut numbers {
@@ -221,7 +225,8 @@ fn dotted<const N: usize>(text: &str) -> Option<[u64; N]> {
     parts.next().is_none().then_some(numbers)
 }
 
-/// P2: one placement of a runner, or one readiness of a host (P3), or a state index with its incarnation.
+/// A position in the Raft log, qualified by the incarnation. It identifies one start of a runner by the entry that placed it (rule P2), one
+/// admission of a host (rule P3), or the state at some index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch {
     /// The cluster's incarnation when the entry was applied.
@@ -240,7 +245,7 @@ impl FromStr for Epoch {
     type Err = IdError;
 
     fn from_str(text: &str) -> Result<Self, IdError> {
-        let [incarnation, index] = dotted(text).ok_or_else(|| IdError::Number {
+        let [incarnation, index] = parse_dotted(text).ok_or_else(|| IdError::Number {
             what: "epoch",
             text: excerpt(text),
             expected: "INCARNATION.INDEX",
@@ -251,7 +256,7 @@ impl FromStr for Epoch {
 
 text_serde!(Epoch, ToString::to_string);
 
-/// The place of an event in the event log. The default is before the first.
+/// The position of an event in the event log. The default value sorts before every event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct EventId {
     /// The cluster's incarnation when the entry was applied.
@@ -298,7 +303,7 @@ impl FromStr for EventId {
             text: excerpt(text),
             expected: "INCARNATION.INDEX.ORDINAL",
         };
-        let [incarnation, index, ordinal] = dotted(text).ok_or_else(wrong)?;
+        let [incarnation, index, ordinal] = parse_dotted(text).ok_or_else(wrong)?;
         let ordinal = u32::try_from(ordinal).map_err(|_| wrong())?;
         Ok(Self { incarnation, index, ordinal })
     }

@@ -1,4 +1,5 @@
-//! Who acts: the registry of keys is the authority on identities, certificates are only transport.
+//! The identities that can send commands, and their registered keys. The table of keys decides who a caller is; a certificate only carries
+//! a key to the node.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,13 +12,13 @@ use crate::id::{HostId, IdError, NodeId, TokenId, UserName};
 use crate::role::Roles;
 use crate::time::Millis;
 
-/// SHA-256 over a SubjectPublicKeyInfo.
+/// Identifies a public key: the SHA-256 of its SubjectPublicKeyInfo (SPKI).
 pub type SpkiHash = [u8; 32];
 
 /// Who requested an entry. Text form: `system`, `node/1`, `host/ID`, `user/NAME`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub enum Actor {
-    /// A leader loop, or the bootstrap and recovery commands.
+    /// The cluster itself: a background task of the leader, or the code that creates or recovers a cluster.
     System,
     Node(NodeId),
     Host(HostId),
@@ -56,7 +57,7 @@ impl FromStr for Actor {
     }
 }
 
-/// What a join token admits.
+/// The kind of identity that a join token admits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum Role {
     Node,
@@ -76,7 +77,7 @@ impl Role {
     }
 }
 
-/// One registered public key. Removed keys are kept: a revoked key stays revoked, even across restores (P30).
+/// One registered public key. Removed keys are kept: a revoked key stays revoked, even across restores (rule P30 in docs/protocol.md).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct KeyRecord {
     pub spki: SpkiHash,
@@ -86,7 +87,7 @@ pub struct KeyRecord {
     /// The token that admitted it; none for the first node and admin, and for renewed keys.
     pub token: Option<TokenId>,
     pub removed: bool,
-    /// Set if this is not a public key but a secret that stands in for one.
+    /// Set if the row stands for a secret, such as an API token, instead of a public key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bearer: Option<Arc<Bearer>>,
 }
@@ -97,7 +98,7 @@ pub struct UserRecord {
     pub name: UserName,
     pub created_at: Millis,
     pub removed: bool,
-    /// None = admin; see [`Self::roles`].
+    /// `None` means admin. Read it through [`Self::roles`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub roles: Option<Arc<Roles>>,
     /// How often rights were taken away. Nodes close the person's connections each time.

@@ -1,4 +1,12 @@
-//! Invariants that hold in every state, whatever entries led to it. Slow: reads everything.
+//! Checks the invariants that must hold in every state, whatever entries led to it. Tests and the simulation call these checks; they read
+//! the whole state, so they are slow.
+//!
+//! An epoch is one start of a runner. An ended runner is settled once it is proven that none of its processes is left. A project may have
+//! only so many runners at once; a runner that counts towards that limit is `admitted` and holds a quota place. A fence is the leader's
+//! declaration that runners on a silent host are dead, so that they may start elsewhere; it is said to cover those runners. A runner's hold
+//! is how long it may keep running while its host has no contact with the leader. A host epoch is the period from a host's admission until
+//! it reboots or is fenced. A recovery is a restore from a backup or a forced recovery of a lost quorum; both can lose the newest log
+//! entries. A host has listed once it has sent the full list of its runners, which it does on connecting.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -29,21 +37,22 @@ impl fmt::Display for Violation {
 pub fn check(state: &State) -> Vec<Violation> {
     let mut found = Vec::new();
     derived_data_is_exact(state, &mut found);
-    runner_rows_make_sense(state, &mut found);
+    runner_rows_are_consistent(state, &mut found);
     live_names_are_unique(state, &mut found);
-    nobody_waits_beside_a_free_quota_place(state, &mut found);
+    no_runner_waits_while_quota_is_free(state, &mut found);
     keys_belong_to_someone(state, &mut found);
     tokens_admit_one_key(state, &mut found);
     events_are_counted_in_order(state, &mut found);
-    host_rows_make_sense(state, &mut found);
+    host_rows_are_consistent(state, &mut found);
     covered_epochs_are_over(state, &mut found);
-    members_apply_what_the_cluster_does(state, &mut found);
+    nodes_support_the_cluster_version(state, &mut found);
     let outlived = state.pending_questions().filter(|question| !question.has_its_epoch(state));
     found.extend(outlived.map(|question| Violation(format!("question {} outlives its epoch", question.id))));
     found
 }
 
-/// I3 and I4, which hold at the entries that place or admit: a quota may be lowered and a host shrink below its use.
+/// Checks that a host is within its capacity (rule I4 in docs/protocol.md). This holds only right after a placement on it, since a host may
+/// shrink later.
 #[must_use]
 pub fn check_placed(state: &State, host: HostId) -> Vec<Violation> {
     let mut found = Vec::new();
@@ -72,7 +81,7 @@ fn derived_data_is_exact(state: &State, found: &mut Vec<Violation>) {
     }
 }
 
-fn runner_rows_make_sense(state: &State, found: &mut Vec<Violation>) {
+fn runner_rows_are_consistent(state: &State, found: &mut Vec<Violation>) {
     for runner in state.runners() {
         for (holds, what) in runner_rules(state, runner) {
             if !holds {
@@ -88,9 +97,9 @@ fn runner_rules(state: &State, runner: &RunnerRecord) -> [(bool, &'static str); 
     let host = runner.host.and_then(|host| state.host(host));
     let on_host = host.is_some();
     let waits = runner.retry.as_ref().is_some_and(|retry| retry.not_before > Millis(0));
-    let revised = state.is_at(REVISED_SINCE);
-    // It restarts when no process of its last start is left.
-    let held_back = revised && ended && !runner.settled && runner.restart_wanted;
+    let is_version_6 = state.is_at(REVISED_SINCE);
+    // The runner has ended, and restarts once no process of its last start is left.
+    let awaits_settling = is_version_6 && ended && !runner.settled && runner.restart_wanted;
     let unplaced = runner.on_disconnect == OnDisconnect::Keep && runner.hold_ms == 0;
     [
         (state.project(&runner.project).is_some(), "has no project"),
@@ -115,12 +124,12 @@ fn runner_rules(state: &State, runner: &RunnerRecord) -> [(bool, &'static str); 
         (
             // From version 6 on, every runner that restarted automatically remembers how often.
             (runner.spec.restart != RestartPolicy::Never) == runner.retry.is_some()
-                || (revised && runner.retry.is_some()),
+                || (is_version_6 && runner.retry.is_some()),
             "has half a restart policy",
         ),
-        (pending || !waits || held_back, "waits for a restart and is not pending"),
+        (pending || !waits || awaits_settling, "waits for a restart and is not pending"),
         (
-            !runner.restart_wanted || (placed && runner.want != Want::Run) || held_back,
+            !runner.restart_wanted || (placed && runner.want != Want::Run) || awaits_settling,
             "waits for a restart unasked",
         ),
         (
@@ -130,7 +139,7 @@ fn runner_rules(state: &State, runner: &RunnerRecord) -> [(bool, &'static str); 
     ]
 }
 
-fn host_rows_make_sense(state: &State, found: &mut Vec<Violation>) {
+fn host_rows_are_consistent(state: &State, found: &mut Vec<Violation>) {
     for host in state.hosts() {
         for (holds, what) in host_rules(state, host) {
             if !holds {
@@ -154,7 +163,7 @@ fn host_rules(state: &State, host: &HostRecord) -> [(bool, &'static str); 6] {
     ]
 }
 
-/// P7, P8: an epoch that a fence covered is never live, and its runner only continues under a higher epoch.
+/// Checks that no epoch that a fence has covered is live; its runner may only continue in a higher epoch (rules P7, P8).
 fn covered_epochs_are_over(state: &State, found: &mut Vec<Violation>) {
     for host in state.hosts() {
         for (id, epoch) in &host.covered {
@@ -166,18 +175,18 @@ fn covered_epochs_are_over(state: &State, found: &mut Vec<Violation>) {
     }
 }
 
-fn members_apply_what_the_cluster_does(state: &State, found: &mut Vec<Violation>) {
+fn nodes_support_the_cluster_version(state: &State, found: &mut Vec<Violation>) {
     let version = state.cluster().map_or(0, |cluster| cluster.version);
     for node in state.nodes().filter(|node| !node.removed && node.max_version < version) {
         found.push(Violation(format!("node {} cannot apply cluster version {version}", node.id)));
     }
 }
 
-/// Invariants of every step: a runner leaves an epoch only when the epoch has ended, with an event that says so, or when its host lists
-/// a higher one after a recovery. It never leaves an epoch whose end is not proven (P8, P15).
+/// Checks one transition between states. A runner may leave an epoch only if an event records the epoch's end, or if its host lists a
+/// higher epoch after a recovery. It never leaves an epoch whose end is not proven (rules P8, P15).
 #[must_use]
 pub fn check_step(before: &State, after: &State, events: &[Arc<RecordedEvent>]) -> Vec<Violation> {
-    let said = |kinds: &[EventKind], runner: RunnerId, epoch: Option<Epoch>| {
+    let has_event = |kinds: &[EventKind], runner: RunnerId, epoch: Option<Epoch>| {
         events.iter().any(|e| kinds.contains(&e.kind) && e.runner == Some(runner) && e.epoch == epoch)
     };
     let mut found = Vec::new();
@@ -187,7 +196,7 @@ pub fn check_step(before: &State, after: &State, events: &[Arc<RecordedEvent>]) 
             found.push(Violation(format!("runner {} is gone while it took room", old.id)));
             continue;
         };
-        // The same list may also report that it has ended.
+        // A host's list can replace the runner's epoch by a later one, and end that one in the same step.
         let listed =
             |e: &&Arc<RecordedEvent>| e.kind == EventKind::RunnerRecovered && e.runner == Some(old.id);
         let adopted = events.iter().filter(listed).filter_map(|event| event.epoch).max();
@@ -195,22 +204,22 @@ pub fn check_step(before: &State, after: &State, events: &[Arc<RecordedEvent>]) 
         if new.epoch == present {
             continue;
         }
-        // P30: its start request counts as never sent.
+        // A recovery queues a starting runner again, as if its start request had never been sent (rule P30).
         if recovered && old.state == RunnerState::Starting && new.state == RunnerState::Pending {
             continue;
         }
-        // P8: its start request goes to a boot that is newer than the request.
+        // The host rebooted before it received the start request, so the runner got a new epoch on the same host (rule P8).
         let unsent = old.state == RunnerState::Starting && new.state == old.state && new.host == old.host;
-        if unsent && new.epoch > old.epoch && said(&[EventKind::RunnerPlaced], old.id, new.epoch) {
+        if unsent && new.epoch > old.epoch && has_event(&[EventKind::RunnerPlaced], old.id, new.epoch) {
             continue;
         }
-        let ended = said(&[EventKind::RunnerStopped, EventKind::RunnerFailed], old.id, present);
-        // An epoch that ended with leftovers is left once its host has shown them gone, if the policy restarts it.
+        let ended = has_event(&[EventKind::RunnerStopped, EventKind::RunnerFailed], old.id, present);
+        // An epoch may end with processes left. Once the host reports them gone, the runner may restart without a second end event.
         let proven = !old.settled && new.restarts > old.restarts && old.retry.is_some();
         if !((old.is_live() && ended) || (!old.is_live() && proven)) || new.epoch.is_some() {
             found.push(Violation(format!("runner {} left {:?} without its end: {new:?}", old.id, old.epoch)));
         }
-        let fenced = said(&[EventKind::RunnerFenced], old.id, old.epoch);
+        let fenced = has_event(&[EventKind::RunnerFenced], old.id, old.epoch);
         let kept = crate::query::effective_policy(before, old) == OnDisconnect::Keep;
         if fenced && kept {
             found.push(Violation(format!("runner {} was fenced and is to be kept", old.id)));
@@ -234,7 +243,7 @@ fn live_names_are_unique(state: &State, found: &mut Vec<Violation>) {
     }
 }
 
-fn nobody_waits_beside_a_free_quota_place(state: &State, found: &mut Vec<Violation>) {
+fn no_runner_waits_while_quota_is_free(state: &State, found: &mut Vec<Violation>) {
     let mut uses: BTreeMap<&ProjectName, (u32, bool)> = BTreeMap::new();
     for runner in state.runners().filter(|runner| runner.is_live()) {
         let (admitted, waits) = uses.entry(&runner.project).or_default();
@@ -320,28 +329,29 @@ mod tests {
     use crate::row::Row;
 
     #[test]
-    fn a_foul_row_is_found() {
+    fn an_invalid_runner_row_is_found() {
         let mut lab = Lab::new();
         lab.create_project("web", 1).unwrap();
         let runners = lab.launch("web", 2);
         assert_eq!(check(&lab.state), []);
         let waiting = lab.state.runner(runners[1]).unwrap().clone();
-        let foul = RunnerRecord { admitted: true, lost: Some(Lost::NotListed), ..waiting };
-        let rows = lab.state.rows().filter(|row| row.key() != RowKey::Runner(foul.id));
-        let state = State::from_rows(rows.chain([Row::from(foul.clone())]).collect::<Vec<_>>());
+        let invalid = RunnerRecord { admitted: true, lost: Some(Lost::NotListed), ..waiting };
+        let rows = lab.state.rows().filter(|row| row.key() != RowKey::Runner(invalid.id));
+        let state = State::from_rows(rows.chain([Row::from(invalid.clone())]).collect::<Vec<_>>());
         assert_eq!(check(&state).len(), 1);
         let mut stale = lab.state.clone();
-        stale.put(foul.into());
+        stale.put(invalid.into());
         assert!(check(&stale).iter().any(|v| v.0.contains("digest")), "{:?}", check(&stale));
     }
 
-    fn found(rows: Vec<Row>) -> String {
-        let words: Vec<_> = check(&State::from_rows(rows)).into_iter().map(|violation| violation.0).collect();
-        words.join("\n")
+    fn violations_text(rows: Vec<Row>) -> String {
+        let violations: Vec<_> =
+            check(&State::from_rows(rows)).into_iter().map(|violation| violation.0).collect();
+        violations.join("\n")
     }
 
     /// The rows of a state, with one host's or runner's row modified by `change`.
-    fn with(state: &State, change: impl Fn(&mut Row)) -> Vec<Row> {
+    fn rows_changed_by(state: &State, change: impl Fn(&mut Row)) -> Vec<Row> {
         let mut rows: Vec<_> = state.rows().collect();
         rows.iter_mut().for_each(change);
         rows
@@ -353,21 +363,21 @@ mod tests {
         lab.create_project("web", 3).unwrap();
         let (a, _) = lab.two_hosts(4);
         let (runner, epoch) = lab.placed(a, OnDisconnect::Stop, true);
-        assert_eq!(found(lab.state.rows().collect()), "");
-        let rows = with(&lab.state, |row| {
+        assert_eq!(violations_text(lab.state.rows().collect()), "");
+        let rows = rows_changed_by(&lab.state, |row| {
             if let Row::Host(host) = row
                 && host.id == a
             {
                 Arc::make_mut(host).covered.insert(runner, epoch);
             }
         });
-        let words = found(rows);
-        assert!(words.contains("which a fence covered"), "{words}");
-        assert!(words.contains("what was covered is not shown dead"), "{words}");
+        let violations = violations_text(rows);
+        assert!(violations.contains("which a fence covered"), "{violations}");
+        assert!(violations.contains("what was covered is not shown dead"), "{violations}");
     }
 
     #[test]
-    fn foul_hosts_and_members_are_found() {
+    fn invalid_host_and_node_rows_are_found() {
         let mut lab = Lab::new();
         lab.two_hosts(4);
         type Change = fn(&mut HostRecord);
@@ -379,20 +389,20 @@ mod tests {
             (|host| host.lease.bound = LeaseBound::Unbounded, "is unbounded beside others"),
         ];
         for (change, expected) in cases {
-            let words = found(with(&lab.state, |row| {
+            let violations = violations_text(rows_changed_by(&lab.state, |row| {
                 if let Row::Host(host) = row {
                     change(Arc::make_mut(host))
                 }
             }));
-            assert!(words.contains(expected), "{expected}: {words}");
+            assert!(violations.contains(expected), "{expected}: {violations}");
         }
-        let words = found(with(&lab.state, |row| {
+        let violations = violations_text(rows_changed_by(&lab.state, |row| {
             if let Row::Node(node) = row {
                 Arc::make_mut(node).max_version = 1
             }
         }));
         let expected = format!("cannot apply cluster version {}", crate::COMMAND_VERSION);
-        assert!(words.contains(&expected), "{words}");
+        assert!(violations.contains(&expected), "{violations}");
     }
 
     #[test]
@@ -408,9 +418,9 @@ mod tests {
                 record.epoch = record.epoch.map(|epoch| Epoch { index: epoch.index + 1, ..epoch });
             }
         };
-        let after = State::from_rows(with(&before, left));
-        let words = check_step(&before, &after, &[]);
-        assert!(words.len() == 1 && words[0].0.contains("without its end"), "{words:?}");
+        let after = State::from_rows(rows_changed_by(&before, left));
+        let violations = check_step(&before, &after, &[]);
+        assert!(violations.len() == 1 && violations[0].0.contains("without its end"), "{violations:?}");
         let gone = State::from_rows(before.rows().filter(|row| !matches!(row, Row::Runner(_))));
         assert!(check_step(&before, &gone, &[])[0].0.contains("is gone while it took room"));
         lab.remove_host("a").unwrap();
@@ -418,14 +428,14 @@ mod tests {
             lab.changes.events().iter().find(|e| e.kind == EventKind::RunnerFailed).cloned().unwrap();
         let mut requeued = lab.state.runner(runner).unwrap().clone();
         requeued.epoch = None;
-        let rows = with(&before, |row| {
+        let rows = rows_changed_by(&before, |row| {
             if let Row::Runner(record) = row {
                 *record = Arc::new(requeued.clone())
             }
         });
         let after = State::from_rows(rows);
         assert_eq!(check_step(&before, &after, std::slice::from_ref(&event)), []);
-        // P30: one list adopts a later epoch and says that it has ended.
+        // One list from a host brings a later epoch and reports that it has ended (rule P30).
         let mut later = event.clone();
         Arc::make_mut(&mut later).epoch = event.epoch.map(|epoch| Epoch { index: epoch.index + 1, ..epoch });
         let mut adopted = later.clone();

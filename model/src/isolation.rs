@@ -4,23 +4,23 @@ use serde::Serialize;
 
 use crate::host::HostRecord;
 
-/// The feature of a host that offers [`Isolation::User`].
+/// The feature (a word that a host's agent reports) of a host that offers [`Isolation::User`].
 pub const FEATURE: &str = "isolation:user";
-/// The feature of a host that gives it to every runner, asked for or not.
+/// The feature of a host that applies [`Isolation::User`] to every runner, even if the launch did not ask for it.
 pub const ALWAYS_FEATURE: &str = "isolation:always";
 
-/// From the weakest to the strongest.
+/// The levels of isolation, from the weakest to the strongest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize)]
 pub enum Isolation {
-    /// As the agent's user.
+    /// The runner runs as the same Unix user as the host's agent.
     #[default]
     Process,
-    /// Under an account of the person who launched it.
+    /// The runner runs as a Unix user that belongs to the person who launched it.
     User,
 }
 
 impl Isolation {
-    /// As it is typed and shown.
+    /// The name that users type and see.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {

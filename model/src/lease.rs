@@ -1,5 +1,13 @@
-//! Which runners may be fenced, after how long, and the terms of a grant (P5, P7, P9-P11, P13). Pure reads, shared by the leader's loop
-//! and the check in apply.
+//! Computes which runners of a silent host may be declared dead, after how long, and on what terms the leader grants a host's lease
+//! (rules P5, P7, P9-P11, P13 in docs/protocol.md). The leader decides with these functions, and the commands check its decisions with
+//! them.
+//!
+//! When its host loses contact, a `stop` runner stops and may start elsewhere, while a `keep` runner runs on and is never replaced. A
+//! runner's hold is how long it may keep running while its host has no contact with the leader. A fence is the leader's declaration that
+//! runners on a silent host are dead, so that they may start elsewhere; it is said to cover those runners. A shim is the process on a host
+//! that supervises one runner and kills it at its deadline. A host's `fence` field is strong if killing a shim surely kills all of the
+//! runner's processes. An epoch is one start of a runner. A host epoch is the period from a host's admission until it reboots or is fenced.
+//! Maintenance is an announced absence of the nodes, during which leases and holds are extended (widened).
 
 use std::collections::BTreeSet;
 
@@ -10,8 +18,8 @@ use crate::runner::{Lost, OnDisconnect, RunnerRecord, RunnerSpec, RunnerState};
 use crate::state::State;
 use crate::tx::Tx;
 
-/// P5, P7: the leader waits one percent longer than a lease lasts, since its clock may be that much fast; the host, whose clock may be
-/// that much slow, stops one percent early.
+/// The leader waits one percent longer than a lease or hold lasts, because its clock may run that much fast. Likewise the host stops one
+/// percent early, because its clock may run slow (rules P5, P7).
 const WAIT_PERCENT: u64 = 101;
 
 /// Whether a host's silence of `waited_ms`, by the leader's clock, has outlasted a hold of `hold_ms`.
@@ -20,38 +28,40 @@ pub const fn waited_enough(hold_ms: u64, waited_ms: u64) -> bool {
     waited_ms.saturating_mul(100) >= hold_ms.saturating_mul(WAIT_PERCENT)
 }
 
-/// P9: the disconnect policy that a runner of this spec gets on this host. P11: without a strong fence a runner is never replaced.
+/// The disconnect policy that a runner gets when it is placed on this host (rule P9). It is `keep` if the host cannot guarantee to kill the
+/// runner (rule P11).
 pub(crate) fn placed_policy(spec: &RunnerSpec, host: &HostRecord) -> OnDisconnect {
     if host.fence.is_strong() { spec.on_disconnect } else { OnDisconnect::Keep }
 }
 
-/// P9: the hold that a placement fixes: the spec's, else the cluster's, never below a lease nor above the longest.
+/// The hold that a runner gets when it is placed: the requested one or the cluster's default, but at least one lease and at most the
+/// cluster's maximum (rule P9).
 pub(crate) fn placed_hold(state: &State, spec: &RunnerSpec) -> u64 {
     let Some(lease) = state.cluster().map(|cluster| cluster.lease) else { return 0 };
     let wanted = if spec.hold_ms == 0 { lease.hold_ms } else { spec.hold_ms };
     wanted.min(lease.hold_max_ms).max(lease.ttl_ms)
 }
 
-/// Whether a fence may cover the runner. A `keep` runner is kept, and so is every runner on a host whose shims may have no deadline
-/// (P13), whose fence is not strong (P11), or that has not listed its runners (P30). Any other runner counts as `stop` until it is first
-/// reported running (P10).
+/// The policy that decides whether a fence may cover the runner now. It is `keep` for every runner on a host whose shims may have no
+/// deadline (rule P13), whose fence is not strong (rule P11), or that has not sent its list of runners since a restore (rule P30).
+/// Otherwise it is `stop` until the runner is first reported running (rule P10), and then the runner's own policy.
 #[must_use]
 pub fn effective_policy(state: &State, runner: &RunnerRecord) -> OnDisconnect {
     let host = runner.host.and_then(|id| state.host(id));
     let fenceable = host.is_some_and(|host| {
         host.lease.bound == LeaseBound::Bounded && host.fence.is_strong() && !host.unlisted
     });
-    // Unlike the fence that the host reported on connecting, this one applies to this very process tree.
-    let sure = fenceable && runner.fence != Fence::Weak;
-    match (sure, runner.state) {
+    // The host reports a mechanism for each runner too, which can be weaker than the one that it reported on connecting.
+    let can_be_fenced = fenceable && runner.fence != Fence::Weak;
+    match (can_be_fenced, runner.state) {
         (false, _) => OnDisconnect::Keep,
         (true, RunnerState::Starting) => OnDisconnect::Stop,
         (true, _) => runner.on_disconnect,
     }
 }
 
-/// How long the runner may live without contact: its hold, a lease until it is known to run (P10), and what maintenance
-/// may have granted on top (P13). 0 for one without a host.
+/// How long the runner may keep running without contact: its hold, or one lease until it is reported running (rule P10), plus any extension
+/// from maintenance (rule P13). It is 0 for a runner without a host.
 #[must_use]
 pub fn hold_ms(state: &State, runner: &RunnerRecord) -> u64 {
     let Some(host) = runner.host.and_then(|id| state.host(id)) else { return 0 };
@@ -59,11 +69,11 @@ pub fn hold_ms(state: &State, runner: &RunnerRecord) -> u64 {
     own.saturating_add(host.lease.widened_ms)
 }
 
-/// P13: whether any runner would stop on its own if no more leases were granted.
+/// Whether any runner would stop on its own if no more leases were granted (rule P13).
 #[must_use]
 pub fn any_finite_hold(state: &State) -> bool {
-    // Under a lease that is being bounded some shims hold their deadlines already.
-    let bounded = |host: &&HostRecord| {
+    // `Bounding` counts too, because some of that host's shims already have deadlines.
+    let has_deadlines = |host: &&HostRecord| {
         host.host_epoch.is_some() && host.lease.bound != LeaseBound::Unbounded && host.fence.is_strong()
     };
     let finite = |runner: &RunnerRecord| {
@@ -72,10 +82,10 @@ pub fn any_finite_hold(state: &State) -> bool {
             && runner.fence != Fence::Weak
             && (starting || runner.on_disconnect == OnDisconnect::Stop)
     };
-    state.hosts().filter(bounded).any(|host| state.runners_on(host.id).any(finite))
+    state.hosts().filter(has_deadlines).any(|host| state.runners_on(host.id).any(finite))
 }
 
-/// One runner that may be covered.
+/// A runner that may be declared dead once its host has been silent for long enough.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Coverable {
     pub runner: RunnerId,
@@ -84,36 +94,38 @@ pub struct Coverable {
     pub hold_ms: u64,
 }
 
-/// The runners that a fence of the host may cover, and after which hold (P7). Empty if none may be fenced.
+/// The runners that a fence of the host may cover, and after which hold (rule P7). Empty if none may be fenced.
 #[must_use]
 pub fn coverable(state: &State, host: HostId) -> Vec<Coverable> {
-    let may = |runner: &&RunnerRecord| why_not_coverable(state, runner).is_none();
-    lines(state, state.runners_on(host).filter(may))
+    let is_coverable = |runner: &&RunnerRecord| why_not_coverable(state, runner).is_none();
+    to_coverable(state, state.runners_on(host).filter(is_coverable))
 }
 
-/// The runners that confirmed reboots of the host would settle (P8).
+/// The runners that wait for a reboot of the host to be confirmed (rule P8). A new boot id may come from a clone of the machine, so only
+/// the silence of the earlier boot proves that they have ended.
 #[must_use]
 pub fn reboot_waiting(state: &State, host: HostId) -> Vec<Coverable> {
-    lines(state, state.runners_on(host).filter(|runner| waits_for_reboot(state, runner)))
+    to_coverable(state, state.runners_on(host).filter(|runner| waits_for_reboot(state, runner)))
 }
 
-/// Of those, the runners settled by the silence of the one earlier boot that this host epoch belonged to.
+/// The runners that count as ended once the boot with host epoch `old` has been silent for long enough.
 #[must_use]
 pub fn waiting_for_boot(state: &State, host: HostId, old: Epoch) -> Vec<Coverable> {
     let Some(host) = state.host(host) else { return Vec::new() };
     let waiting = state.runners_on(host.id).filter(|runner| earlier_boot(state, runner) == Some(old));
-    lines(state, waiting.filter(|runner| !may_live_on_twin(host, runner)))
+    to_coverable(state, waiting.filter(|runner| !may_run_on_clone(host, runner)))
 }
 
-/// P8: the other machine of a cloned host holds no lease any more, so its runners with a deadline have stopped; the rest may still run.
-pub(crate) fn may_live_on_twin(host: &HostRecord, runner: &RunnerRecord) -> bool {
+/// Whether the runner may still run on the other machine of a cloned host. That machine has no lease, so its `stop` runners have stopped,
+/// but its `keep` runners have not (rule P8).
+pub(crate) fn may_run_on_clone(host: &HostRecord, runner: &RunnerRecord) -> bool {
     host.cloned && runner.on_disconnect == OnDisconnect::Keep
 }
 
-/// The host epochs of earlier boots that are waited for, each once.
+/// The host epochs of the earlier boots whose silence some runner waits for, without duplicates.
 #[must_use]
 pub fn earlier_boots(state: &State, host: &HostRecord) -> Vec<Epoch> {
-    // Without this mark no runner is waiting, so skip the scan.
+    // No runner waits unless `rebooted` is set, so skip the scan.
     if host.rebooted.is_none() {
         return Vec::new();
     }
@@ -121,17 +133,17 @@ pub fn earlier_boots(state: &State, host: &HostRecord) -> Vec<Epoch> {
     boots.collect::<BTreeSet<_>>().into_iter().collect()
 }
 
-fn lines<'a>(state: &State, runners: impl Iterator<Item = &'a RunnerRecord>) -> Vec<Coverable> {
-    let line = |runner: &RunnerRecord| {
+fn to_coverable<'a>(state: &State, runners: impl Iterator<Item = &'a RunnerRecord>) -> Vec<Coverable> {
+    let entry = |runner: &RunnerRecord| {
         let hold_ms = match (runner.marks.boot, runner.lost) {
             (Some(_), _) => reboot_hold_ms(state, runner),
-            // The earlier boot may have been granted as much.
+            // The earlier boot may have given the runner its full hold, even if it was never reported running.
             (None, Some(Lost::HostRebooted)) => runner.hold_ms.max(hold_ms(state, runner)),
             (None, _) => hold_ms(state, runner),
         };
         Some(Coverable { runner: runner.id, epoch: runner.epoch?, hold_ms })
     };
-    runners.filter_map(line).collect()
+    runners.filter_map(entry).collect()
 }
 
 /// Why a fence may not cover a runner that occupies a host; none if it may.
@@ -142,20 +154,20 @@ pub(crate) fn why_not_coverable(state: &State, runner: &RunnerRecord) -> Option<
     if waits_for_reboot(state, runner) {
         return Some("host_rebooted");
     }
-    // A deadline only ends killable processes; these could not be killed (P15).
+    // The host has reported processes that it could not kill, so a deadline does not end them either (rule P15).
     if runner.exit.as_ref().is_some_and(|exit| !exit.leftovers.is_empty()) {
         return Some("leftovers");
     }
     (effective_policy(state, runner) == OnDisconnect::Keep).then_some("keep")
 }
 
-/// P8: whether the reboot of its host is so far the only evidence of the runner's end.
+/// Whether the reboot of its host is so far the only evidence of the runner's end (rule P8).
 pub(crate) fn waits_for_reboot(state: &State, runner: &RunnerRecord) -> bool {
     earlier_boot(state, runner).is_some()
 }
 
-/// The host epoch whose silence a runner waits for (P8): that of its own boot, however many have followed. Before cluster version 6 it
-/// was that of the second newest boot.
+/// The host epoch of the boot whose silence the runner waits for (rule P8). That is the boot under which it ran, however many have
+/// followed. Before cluster version 6 it is the host's second newest boot.
 pub(crate) fn earlier_boot(state: &State, runner: &RunnerRecord) -> Option<Epoch> {
     if state.is_at(REVISED_SINCE) {
         return runner.marks.boot.map(|boot| boot.host_epoch);
@@ -165,7 +177,8 @@ pub(crate) fn earlier_boot(state: &State, runner: &RunnerRecord) -> Option<Epoch
     (runner.epoch < Some(reboot.at) && waits).then_some(reboot.old)
 }
 
-/// How long that silence has to be: the hold, with what maintenance may have granted that boot (P13).
+/// How long the earlier boot must be silent: the runner's hold, plus any extension that this boot may have received during maintenance
+/// (rule P13).
 pub(crate) fn reboot_hold_ms(state: &State, runner: &RunnerRecord) -> u64 {
     match runner.marks.boot {
         Some(boot) => runner.hold_ms.saturating_add(boot.widened_ms),
@@ -173,18 +186,19 @@ pub(crate) fn reboot_hold_ms(state: &State, runner: &RunnerRecord) -> u64 {
     }
 }
 
-/// The current terms of a grant to a host (P5, P13).
+/// The terms on which the leader currently grants a host's lease (rules P5, P13).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GrantTerms {
     pub host_epoch: Epoch,
     pub ttl_ms: u64,
-    /// `Unbounded`: the grant sets no deadline.
+    /// With `Unbounded`, the grant sets no deadline.
     pub bound: LeaseBound,
     /// Above 0 during maintenance: the lease and every hold are extended by this much.
     pub widen_ms: u64,
-    /// The grant may lower deadlines, and `LeaseBounded` is due once a renewal reports that every shim enforces its own.
+    /// Whether the host must shorten its deadlines to the normal length. The leader proposes `LeaseBounded` once a renewal confirms that
+    /// every shim has done so.
     pub lower: bool,
-    /// The entry of the newest maintenance, 0 = none: `LeaseBounded` repeats it.
+    /// The log index at which the newest maintenance began, or 0. `LeaseBounded` carries it, so that an outdated confirmation is refused.
     pub maintenance: u64,
 }
 
@@ -193,26 +207,26 @@ pub struct GrantTerms {
 pub fn grant_terms(state: &State, host: HostId) -> Option<GrantTerms> {
     let host = state.host(host).filter(|host| host.state != HostState::Removed)?;
     let HostLease { ttl_ms, bound, widened_ms } = host.lease;
-    // Never more than the extension recorded in the row: that is what a fence will honour.
+    // Never grant more than the extension in the host's row, because a fence waits only that long.
     let widen_ms = state.cluster().map_or(0, |cluster| cluster.widening(state.now())).min(widened_ms);
     let maintenance = state.cluster().and_then(|cluster| cluster.maintenance).map_or(0, |m| m.at);
-    let over = widened_ms > 0 && widen_ms == 0;
-    let lower = bound == LeaseBound::Bounding || (bound == LeaseBound::Bounded && over);
+    let extension_expired = widened_ms > 0 && widen_ms == 0;
+    let lower = bound == LeaseBound::Bounding || (bound == LeaseBound::Bounded && extension_expired);
     Some(GrantTerms { host_epoch: host.host_epoch?, ttl_ms, bound, widen_ms, lower, maintenance })
 }
 
-/// P13: the lease of the only host is unbounded, and it has to be bounded again when it is no longer alone. Call after
-/// the number of hosts changed.
-pub(crate) fn follow_host_count(tx: &mut Tx<'_>) {
+/// Updates the leases after the number of hosts has changed. The only host of a cluster needs no deadlines, since its runners could move
+/// nowhere; it needs them again when a second host joins (rule P13).
+pub(crate) fn update_sole_host_lease(tx: &mut Tx<'_>) {
     let present = tx.state().hosts_present();
-    // With more hosts no lease changes, and a scan for every joining host would add up.
+    // With more than two hosts no lease changes, and scanning all hosts at every join would be slow.
     if present > 2 {
         return;
     }
     let hosts: Vec<_> = tx.state().hosts().filter(|host| host.state != HostState::Removed).cloned().collect();
     for host in hosts {
         let bound = match (present, host.lease.bound) {
-            // After a fence its shims still hold the deadlines that the fence counts on.
+            // A fenced host keeps its deadlines, because later fences rely on them.
             (1, _) if host.fenced.is_none() => LeaseBound::Unbounded,
             (2, LeaseBound::Unbounded) => LeaseBound::Bounding,
             (_, bound) => bound,

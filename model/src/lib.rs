@@ -1,4 +1,4 @@
-//! The replicated state machine, pure: what is replicated, what can change it, and how.
+//! The cluster's replicated state and the commands that change it. Every node applies the same Raft entries with this crate.
 //!
 //! ```text
 //! Entry ──> apply(State, Changes, LogPosition) ──> Outcome{reply, events}
@@ -7,11 +7,11 @@
 //! ```
 //!
 //! Replicated: the cluster and its clock, nodes, users, hosts, registered keys, join tokens, projects, runners, sessions,
-//! secrets, the dedup window, and the numbered event log (the events themselves live with the store; here are their counts).
-//! Not replicated: anything periodic (renewals, load), anything large (terminal output), anything derived (indexes).
+//! secrets, recent request ids with their replies, and the size of the event log (the `raft` crate stores the events themselves).
+//! Not replicated: anything periodic (lease renewals, load), anything large (terminal output), anything derived (indexes).
 //!
-//! Deliberately absent: clocks, randomness, I/O, async and hash maps. Time and ids come in with the entry; the same entries in the same
-//! order give the same state, events and digest on every node. A refusal is a value.
+//! The crate uses no clocks, randomness, I/O, async or hash maps. Time and ids come in with the entry; the same entries in the same
+//! order give the same state and events on every node. A refused command is an ordinary reply, not an error of `apply`.
 
 mod apply;
 mod audit;

@@ -1,9 +1,17 @@
-//! Runner state transitions that several commands share.
+//! The changes of a runner's state that several commands share: ending it, queueing it again, marking it lost and asking it to stop.
+//!
+//! An epoch is one start of a runner. An ended runner is settled once it is proven that none of its processes is left. A runner is lost
+//! while the cluster cannot tell whether it runs. A project may have only so many runners at once; a runner that counts towards that limit
+//! is `admitted` and holds a quota place. A fence is the leader's declaration that runners on a silent host are dead, so that they may
+//! start elsewhere; it is said to cover those runners. A parked session has released its host, and resumes later. `god` is an operator's
+//! reason for exempting a runner from quotas and budgets, and is empty for other runners. Cluster version 6 fixed bugs of the first
+//! release; until an operator raises a cluster to that version, the old behaviour stays, so that old and new nodes apply entries
+//! identically.
 
 use std::sync::Arc;
 
 use crate::command::REVISED_SINCE;
-use crate::end::{self, Next, before};
+use crate::end::{self, Next, version_5};
 use crate::event::EventKind;
 use crate::host::Fence;
 use crate::id::ProjectName;
@@ -23,16 +31,16 @@ pub(crate) const HOST_FENCED: &str = "host_fenced";
 /// End reason of a runner that an operator declared dead.
 pub(crate) const DECLARED_DEAD: &str = "declared_dead";
 
-/// P18: an operator removed the host together with its runners; the agent stops them all when it is told.
+/// End reason of a runner whose host an operator removed by force (rule P18 in docs/protocol.md).
 pub(crate) const LOST_WITH_HOST: &str = "lost_with_host";
 
 /// Reason of a runner that was killed before it was placed.
 pub(crate) const KILLED: &str = "killed";
 
-/// Reason of a runner whose time was over.
+/// End reason of a runner that exceeded its `--max-runtime`.
 pub(crate) const MAX_RUNTIME: &str = "max_runtime";
 
-/// End reason of a runner that an operator closed while its host was unresponsive.
+/// End reason of a runner that was killed with `--force` while it was lost.
 pub(crate) const CLOSED_WHILE_LOST: &str = "closed_while_lost";
 
 /// How an epoch ends.
@@ -40,16 +48,16 @@ pub(crate) struct End {
     pub(crate) state: RunnerState,
     pub(crate) exit: Option<Exit>,
     pub(crate) reason: String,
-    /// Whether its process tree is proven gone (P8).
+    /// Whether its process tree is proven gone (rule P8).
     pub(crate) settled: bool,
 }
 
-/// Ends a live runner, recording all that is known of it, and carries out the decision of [`end::decide`] as soon as none of its
-/// processes is left.
-pub(crate) fn conclude(tx: &mut Tx<'_>, runner: RunnerRecord, mut how: End) {
-    owner::note_failed_start(&runner, &mut how);
+/// Ends a live runner and records how. If [`end::decide`] restarts it, the runner is queued again now, or later by [`settle`] if some of
+/// its processes may be left.
+pub(crate) fn end_epoch(tx: &mut Tx<'_>, runner: RunnerRecord, mut how: End) {
+    owner::detect_failed_start(&runner, &mut how);
     let mut next = end::decide(&runner, &how, tx.now());
-    if !owner::may_go_on(tx, &runner, &how.reason) {
+    if !owner::record_end_and_may_resume(tx, &runner, &how.reason) {
         (next, how.reason) = (Next::Stays, owner::LOST_THREE_HOSTS.into());
     }
     if next == Next::GaveUp {
@@ -57,13 +65,13 @@ pub(crate) fn conclude(tx: &mut Tx<'_>, runner: RunnerRecord, mut how: End) {
     }
     let project = runner.project.clone();
     let parked = parking::mark_after(&runner, &how).filter(|_| matches!(next, Next::Again { .. }));
-    let runner = note_end(tx, runner, how);
+    let runner = record_end(tx, runner, how);
     let boot = runner.marks.boot.filter(|_| !runner.settled);
     let marks = Marks { boot, moves: false, parked, ..runner.marks };
     let runner = RunnerRecord { restart_wanted: false, marks, ..runner };
     match next {
         Next::Stays | Next::GaveUp => tx.put_runner(runner),
-        // Its quota place is free while it is re-queued, so it may take it again.
+        // Queue it before admitting others, so that it can take back the quota place that it has just freed.
         Next::Again { retry, why } if runner.settled => {
             requeue(tx, RunnerRecord { retry: Some(retry), ..runner }, &why);
         }
@@ -74,40 +82,41 @@ pub(crate) fn conclude(tx: &mut Tx<'_>, runner: RunnerRecord, mut how: End) {
     admit_waiting(tx, &project);
 }
 
-/// An epoch that ended without proof is now proven to have no processes left (P8, P15): carries out the deferred decision.
+/// Marks an ended runner as settled, and restarts it if that was decided at its end (rules P8, P15).
 pub(crate) fn settle(tx: &mut Tx<'_>, runner: RunnerRecord) {
-    let goes_on = runner.restart_wanted && tx.state().live_runner_named(&runner.name).is_none();
+    let continues = runner.restart_wanted && tx.state().live_runner_named(&runner.name).is_none();
     let marks = Marks { boot: None, ..runner.marks };
     let now = tx.now();
     // The runner waits out the rest of its back-off; there is no wait if it is not restarted.
     let retry = runner.retry.clone().map(|retry| {
-        let left_ms = if goes_on { retry.not_before.since(now) } else { 0 };
+        let left_ms = if continues { retry.not_before.since(now) } else { 0 };
         retry.after(now, left_ms)
     });
     let runner = RunnerRecord { settled: true, restart_wanted: false, marks, retry, ..runner };
     tx.put_runner(runner.clone());
-    if goes_on {
-        requeue(tx, runner, NOTHING_LEFT);
+    if continues {
+        requeue(tx, runner, LEFTOVERS_GONE);
     }
 }
 
 /// The reason of a start that had to wait for the last start's leftover processes to exit.
-const NOTHING_LEFT: &str = "nothing of its last start is left";
+const LEFTOVERS_GONE: &str = "nothing of its last start is left";
 
-/// Ends an epoch whose end was not reported but is proven or attested (P8, P15); an epoch that had already ended is settled.
-pub(crate) fn close(tx: &mut Tx<'_>, runner: RunnerRecord, reason: &str) {
+/// Ends an epoch whose end no host reported, but which is proven or which an operator has declared (rules P8, P15). An epoch that had
+/// already ended becomes settled.
+pub(crate) fn close_epoch(tx: &mut Tx<'_>, runner: RunnerRecord, reason: &str) {
     if !tx.state().is_at(REVISED_SINCE) {
-        return before::close(tx, runner, reason);
+        return version_5::close_epoch(tx, runner, reason);
     }
     if !runner.is_live() {
         return settle(tx, runner);
     }
     let exit = Some(Exit { reason: reason.to_owned(), ..Exit::default() });
-    conclude(tx, runner, End { state: RunnerState::Failed, exit, reason: reason.to_owned(), settled: true });
+    end_epoch(tx, runner, End { state: RunnerState::Failed, exit, reason: reason.to_owned(), settled: true });
 }
 
 /// Records the end, with its event.
-pub(crate) fn note_end(tx: &mut Tx<'_>, mut runner: RunnerRecord, end: End) -> RunnerRecord {
+pub(crate) fn record_end(tx: &mut Tx<'_>, mut runner: RunnerRecord, end: End) -> RunnerRecord {
     let leftovers = end.exit.as_ref().is_some_and(|exit| !exit.leftovers.is_empty());
     runner.state = end.state;
     runner.exit = end.exit.map(Arc::new);
@@ -150,14 +159,14 @@ pub(crate) fn requeue(tx: &mut Tx<'_>, runner: RunnerRecord, why: &str) {
         ..unplaced(runner)
     };
     tx.runner_event(EventKind::RunnerRestarted, &runner, why);
-    parking::announce(tx, &runner);
+    parking::emit_parked_events(tx, &runner);
     if !admitted {
         tx.runner_event(EventKind::RunnerQueued, &runner, QUOTA_REACHED);
     }
     tx.put_runner(runner);
 }
 
-/// Remembers the start that is over, where its output is and how it ended.
+/// Adds the start that has ended to the runner's history: its host, which has the output, and its exit.
 fn with_last_start(mut runner: RunnerRecord) -> RunnerRecord {
     let Some((epoch, host)) = runner.epoch.zip(runner.host) else { return runner };
     let mut exit = runner.exit.as_deref().cloned().unwrap_or_default();
@@ -209,7 +218,7 @@ pub(crate) fn quota_places(tx: &Tx<'_>, project: &ProjectName) -> u32 {
     max.saturating_sub(tx.state().admitted(project))
 }
 
-/// Gives free quota places to the runners whose turn it is.
+/// Gives the project's free quota places to its waiting runners, in queue order.
 pub(crate) fn admit_waiting(tx: &mut Tx<'_>, project: &ProjectName) {
     while has_quota_place(tx, project) {
         let Some(runner) = tx.state().next_to_admit(project).cloned() else { return };
@@ -217,8 +226,8 @@ pub(crate) fn admit_waiting(tx: &mut Tx<'_>, project: &ProjectName) {
     }
 }
 
-/// Marks a placed runner as lost (P15); an existing mark stays.
-pub(crate) fn lose(tx: &mut Tx<'_>, runner: RunnerRecord, lost: Lost) {
+/// Marks a placed runner as lost (rule P15); an existing mark stays.
+pub(crate) fn mark_lost(tx: &mut Tx<'_>, runner: RunnerRecord, lost: Lost) {
     if runner.state.is_placed() && runner.lost.is_none() {
         tx.runner_event(EventKind::RunnerLost, &runner, lost.as_str());
         tx.put_runner(RunnerRecord { lost: Some(lost), ..runner });
@@ -226,7 +235,7 @@ pub(crate) fn lose(tx: &mut Tx<'_>, runner: RunnerRecord, lost: Lost) {
 }
 
 /// Clears the lost mark.
-pub(crate) fn recover(tx: &mut Tx<'_>, runner: RunnerRecord) {
+pub(crate) fn clear_lost(tx: &mut Tx<'_>, runner: RunnerRecord) {
     if runner.lost.is_some() {
         tx.runner_event(EventKind::RunnerRecovered, &runner, "");
         tx.put_runner(RunnerRecord { lost: None, ..runner });
@@ -235,7 +244,7 @@ pub(crate) fn recover(tx: &mut Tx<'_>, runner: RunnerRecord) {
 
 /// What is to follow when a runner has stopped as asked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum After {
+pub(crate) enum AfterStop {
     End,
     /// It restarts, whatever ended it.
     Restart,
@@ -244,22 +253,22 @@ pub(crate) enum After {
 }
 
 /// Records a request to stop a placed runner.
-pub(crate) fn ask_to_stop(tx: &mut Tx<'_>, runner: RunnerRecord, force: bool, after: After) {
+pub(crate) fn ask_to_stop(tx: &mut Tx<'_>, runner: RunnerRecord, force: bool, after: AfterStop) {
     let want = match runner.want {
         Want::Stop { force: forced } => Want::Stop { force: forced || force },
         Want::Run => Want::Stop { force },
     };
-    let again = after != After::End;
-    let marks = Marks { moves: after == After::Move && tx.state().is_at(REVISED_SINCE), ..runner.marks };
+    let again = after != AfterStop::End;
+    let marks = Marks { moves: after == AfterStop::Move && tx.state().is_at(REVISED_SINCE), ..runner.marks };
     if want == runner.want && again == runner.restart_wanted && marks == runner.marks {
         return;
     }
     let reason = match (after, force) {
-        (After::Move, _) if marks.parked.is_some() => "park",
-        (After::Restart | After::Move, _) => "restart",
-        (After::End, false) if marks.overdue => MAX_RUNTIME,
-        (After::End, true) => "kill --force",
-        (After::End, false) => "kill",
+        (AfterStop::Move, _) if marks.parked.is_some() => "park",
+        (AfterStop::Restart | AfterStop::Move, _) => "restart",
+        (AfterStop::End, false) if marks.overdue => MAX_RUNTIME,
+        (AfterStop::End, true) => "kill --force",
+        (AfterStop::End, false) => "kill",
     };
     tx.runner_event(EventKind::RunnerStopRequested, &runner, reason);
     let stop_request_id = tx.request_id.or(runner.stop_request_id);

@@ -1,4 +1,6 @@
-//! Limits on what a command may carry, each with its rationale, and their checks.
+//! The size limits of commands and tables, each with its reason, and the functions with which commands check them.
+//!
+//! Some limits were raised in cluster version 6. An older cluster keeps the lower ones, so that old and new nodes accept the same entries.
 
 use crate::cluster::ClusterRecord;
 use crate::command::REVISED_SINCE;
@@ -8,13 +10,14 @@ use crate::reply::{Code, Rejected};
 use crate::runner::{OnDisconnect, RestartPolicy, RunnerSpec};
 use crate::state::State;
 
-/// argv + environment of a runner (P23): half of what an entry and a frame hold.
+/// The most bytes of a runner's arguments and environment (rule P23 in docs/protocol.md). It is half of what a log entry or a network frame
+/// can hold.
 pub const SPEC_BYTES_MAX: usize = 512 * 1024;
 
 /// Maximum arguments of a command, and maximum variables: each adds some bytes on the wire.
 pub const ARGV_MAX: usize = 16 * 1024;
 
-/// The previous two limits before cluster version 6 (P22).
+/// [`SPEC_BYTES_MAX`] and [`ARGV_MAX`] before cluster version 6 (rule P22).
 const SPEC_BOUNDS_BEFORE: (usize, usize) = (48 * 1024, 256);
 
 /// Linux's MAX_ARG_STRLEN, without the final zero: the limit for one argument, and for one `NAME=VALUE`.
@@ -23,51 +26,51 @@ const WORD_BYTES_MAX: usize = 128 * 1024 - 1;
 /// Linux' PATH_MAX.
 pub const PATH_BYTES_MAX: usize = 4096;
 
-/// Labels of a host or a requirement: each is a metric label and a table column somewhere.
+/// The most labels of a host or of a launch. Each becomes a metric label and a table column.
 pub const LABELS_MAX: usize = 32;
 
-/// Epochs that one fence or one confirmed reboot names; further entries name the rest.
+/// The most runners that one `FenceHost` or `ConfirmReboot` entry declares dead; further entries name the rest.
 pub const COVERED_MAX: usize = 4096;
 
-/// P13: the longest planned absence of the control plane; longer work is better done node by node.
+/// The longest maintenance, which is a planned absence of all nodes (rule P13). Longer work is better done node by node.
 pub const MAINTENANCE_MS_MAX: u64 = 30 * 60 * 1000;
 
-/// Slots of a host or a runner: one host holds at most some ten thousand idle sessions.
+/// The most slots (units of capacity) of a host or a runner. One host holds at most some ten thousand idle sessions.
 pub const SLOTS_MAX: u32 = 100_000;
 
-/// Maximum live runners in the whole cluster: a million waiting, plus ten times the largest farm aimed at.
+/// The most live runners in a cluster: a million waiting ones, plus ten times the running ones of the largest intended cluster.
 pub const RUNNERS_LIVE_MAX: usize = 1_200_000;
 
-/// The same before cluster version 6 (P22).
+/// [`RUNNERS_LIVE_MAX`] before cluster version 6 (rule P22).
 pub const RUNNERS_LIVE_MAX_BEFORE: usize = 200_000;
 
-/// Maximum runners that one entry kills, since nothing else is applied or read meanwhile. No kill in the first release was larger.
+/// The most runners that one entry kills, because no other entry or read is served meanwhile. The first release could not kill more.
 pub const KILLED_MAX: usize = RUNNERS_LIVE_MAX_BEFORE;
 
-/// Projects; every one is a metric label.
+/// The most projects. Each becomes a metric label.
 pub const PROJECTS_MAX: usize = 10_000;
 
-/// Hosts that are not removed.
+/// The most hosts, not counting removed ones.
 pub const HOSTS_MAX: usize = 20_000;
 
-/// P30: maximum forgotten hosts that are waited for after a recovery. Each one holds back every runner that any of them may run, so more
-/// are recorded only when some of these have rejoined.
+/// The most forgotten hosts that a restored cluster waits for (rule P30). A host is forgotten if it joined after the backup was taken. Each
+/// one delays every runner that it might be running, so more are recorded only when some have rejoined.
 pub const FORGOTTEN_MAX: usize = 256;
 
-/// Maximum tokens, including used and expired ones until they are trimmed: enough for every host of the largest farm to join twice
-/// within the day that they are kept. 200 bytes each.
+/// The most join tokens, including used and expired ones, which are kept for a day. It lets every host of the largest cluster join twice in
+/// that day. A token takes 200 bytes.
 pub const TOKENS_MAX: usize = 2 * HOSTS_MAX;
 
-/// Maximum users, which are kept permanently: a login a minute for months, 500 bytes each.
+/// The most users. They are never deleted and take 500 bytes each; this allows a new user every minute for months.
 pub const USERS_MAX: usize = 200_000;
 
-/// The same before cluster version 6 (P22).
+/// [`USERS_MAX`] before cluster version 6 (rule P22).
 pub const USERS_MAX_BEFORE: usize = 10_000;
 
-/// Text that a host or a person adds to a record (reasons, versions, feature words).
+/// The most bytes of free text that a host or a person adds to a row, such as a reason or a version.
 pub const TEXT_BYTES_MAX: usize = 1024;
 
-/// Rows that one launch may write: count x spec.
+/// The most bytes that one launch may write: the number of runners times [`spec_bytes`].
 pub const LAUNCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// [`USERS_MAX`], or its equivalent for the cluster's version.
@@ -98,11 +101,11 @@ pub(crate) fn check_live(state: &State, runners: usize) -> Result<(), Rejected> 
 }
 
 /// `text` truncated to [`TEXT_BYTES_MAX`] at a character boundary.
-pub(crate) fn bounded(text: &str) -> String {
+pub(crate) fn truncate_text(text: &str) -> String {
     text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned()
 }
 
-/// An absolute path that an `exec` can take.
+/// Checks that a path is absolute and that the kernel would accept it.
 pub(crate) fn check_path(field: &str, path: &str) -> Result<(), Rejected> {
     let next = "give an absolute directory, for example /srv/app";
     if !path.starts_with('/') {
@@ -115,7 +118,7 @@ pub(crate) fn check_path(field: &str, path: &str) -> Result<(), Rejected> {
     Ok(())
 }
 
-/// An argv, which may be empty (then something else supplies it).
+/// Checks a command line. It may be empty; the project's command or the host's shell is used then.
 pub(crate) fn check_command(state: &State, field: &str, command: &[String]) -> Result<(), Rejected> {
     let next = "give a program and its arguments after --";
     let bad = |message: String| Err(Rejected::bad_argument(field, message, next));
@@ -151,7 +154,7 @@ fn check_size(state: &State, field: &str, what: &str, size: usize, max: usize) -
 
 pub(crate) fn is_label_text(text: &str) -> bool {
     let allowed = |b: u8| b.is_ascii_alphanumeric() | matches!(b, b'-' | b'_' | b'.' | b'/');
-    // No short-circuiting, so that many bytes are checked at a time.
+    // `fold` and `&` avoid short-circuiting, so that the compiler can check many bytes at once.
     text.len() <= crate::NAME_BYTES_MAX && text.bytes().fold(true, |all, byte| all & allowed(byte))
 }
 
@@ -164,7 +167,7 @@ pub(crate) fn check_labels(field: &str, labels: &Labels) -> Result<(), Rejected>
     }
     match labels.iter().find(|(key, value)| key.is_empty() || !is_label_text(key) || !is_label_text(value)) {
         Some((key, value)) => {
-            let message = format!("{:?} is not a valid label", bounded(&format!("{key}={value}")));
+            let message = format!("{:?} is not a valid label", truncate_text(&format!("{key}={value}")));
             Err(Rejected::bad_argument(field, message, next))
         }
         None => Ok(()),
@@ -175,14 +178,14 @@ fn check_env(env: &[(String, String)]) -> Result<(), Rejected> {
     let bad_name = |name: &str| name.is_empty() || name.contains(['=', '\0']);
     match env.iter().find(|(name, value)| bad_name(name) || value.contains('\0')) {
         Some((name, _)) => {
-            let message = format!("{:?} is not a valid environment variable", bounded(name));
+            let message = format!("{:?} is not a valid environment variable", truncate_text(name));
             Err(Rejected::bad_argument("spec.env", message, "give NAME=VALUE without NUL bytes"))
         }
         None => Ok(()),
     }
 }
 
-/// Bytes of argv and environment, as P23 counts them.
+/// The bytes of the arguments, the environment and a session's first message, which [`SPEC_BYTES_MAX`] limits.
 #[must_use]
 pub fn spec_bytes(spec: &RunnerSpec) -> usize {
     let argv: usize = spec.command.iter().map(|argument| argument.len() + 1).sum();
@@ -190,10 +193,10 @@ pub fn spec_bytes(spec: &RunnerSpec) -> usize {
     argv + env + spec.session.as_ref().map_or(0, |session| session.message.len())
 }
 
-/// Size limit for the reason of `--god`, so that the audit log holds all of it.
+/// The most bytes of the reason given with `--god`, which exempts a launch from quotas. The audit log must hold all of it.
 const GOD_BYTES_MAX: usize = 200;
 
-/// A spec with its project's defaults filled in.
+/// Checks a spec in which the project's defaults have been filled in.
 pub(crate) fn check_spec(state: &State, spec: &RunnerSpec) -> Result<(), Rejected> {
     check_command(state, "spec.command", &spec.command)?;
     check_env(&spec.env)?;
@@ -224,7 +227,7 @@ pub(crate) fn check_spec(state: &State, spec: &RunnerSpec) -> Result<(), Rejecte
     check_policies(spec)
 }
 
-/// A runner that restarts automatically must be replaceable (P9).
+/// Refuses a restart policy for a `keep` runner, which by definition is never replaced when its host loses contact (rule P9).
 fn check_policies(spec: &RunnerSpec) -> Result<(), Rejected> {
     if spec.restart != RestartPolicy::Never && spec.on_disconnect == OnDisconnect::Keep {
         let message = "a runner that restarts by itself cannot be kept when its host is lost";
@@ -234,7 +237,8 @@ fn check_policies(spec: &RunnerSpec) -> Result<(), Rejected> {
     Ok(())
 }
 
-/// P9: checks the hold that a launch requests against the cluster's limits. 0 = the cluster's default.
+/// Checks the requested hold, which is how long the runner may run without contact to the leader (rule P9). 0 asks for the cluster's
+/// default.
 pub(crate) fn check_hold(spec: &RunnerSpec, cluster: &ClusterRecord) -> Result<(), Rejected> {
     let lease = &cluster.lease;
     if spec.hold_ms != 0 && !(lease.ttl_ms..=lease.hold_max_ms).contains(&spec.hold_ms) {
@@ -278,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn p9_a_restart_policy_goes_with_stop_only() {
+    fn p9_a_restart_policy_requires_on_disconnect_stop() {
         let restart = RunnerSpec { restart: RestartPolicy::OnFailure, ..good() };
         assert_eq!(refused(&restart), (Code::BadArgument, "spec.on_disconnect".to_owned()));
         assert_eq!(
@@ -288,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn p22_a_million_can_wait_from_version_6_on() {
+    fn p22_the_limit_on_live_runners_rises_in_version_6() {
         for (version, max) in [(crate::command::FIRST_RELEASE, 200_000), (REVISED_SINCE, 1_200_000)] {
             let state = &crate::lab::founded_at(version).state;
             assert_eq!(check_live(state, max), Ok(()));
@@ -298,8 +302,8 @@ mod tests {
 
     #[test]
     fn long_text_is_cut_at_a_character() {
-        assert_eq!(bounded("kurz"), "kurz");
+        assert_eq!(truncate_text("kurz"), "kurz");
         let long = "ä".repeat(TEXT_BYTES_MAX);
-        assert_eq!(bounded(&long).len(), TEXT_BYTES_MAX);
+        assert_eq!(truncate_text(&long).len(), TEXT_BYTES_MAX);
     }
 }

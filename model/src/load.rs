@@ -1,4 +1,5 @@
-//! The load that runners put on a host.
+//! The load that runners put on a host: the sums of what they reserve, and the groups that they belong to or forbid. The scheduler and the
+//! placement checks read it. A group is a named set of runners that are placed with regard to each other.
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,32 +7,34 @@ use std::sync::Arc;
 use crate::constraints::{Amounts, Condition, Constraints, Group, NOTHING, count};
 use crate::fit::Need;
 
-/// Cheap to clone: the planner clones it for every host.
+/// The load of one host. It is cheap to clone, because the scheduler clones it for every host.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct HostLoad {
     pub runners: u32,
     pub slots: u32,
     pub cpu_milli: u64,
     pub memory_bytes: u64,
-    /// None while it is empty.
-    named: Option<Arc<Named>>,
+    /// The countable resources and groups, or `None` if there are none.
+    named: Option<Arc<ResourcesAndGroups>>,
     /// A Bloom filter of group keys. Most lookups are for an absent group, and end here without a cache miss.
     filter: [u64; 8],
-    /// Keys that [`Self::take`] has added, so that a clone need not copy `named` for its first runners.
+    /// Group keys that [`Self::take`] has added. They are kept outside `named`, so that a clone need not copy `named` to add its first
+    /// runners.
     recent: Vec<u64>,
 }
 
 const RECENT_MAX: usize = 32;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-struct Named {
+struct ResourcesAndGroups {
     resources: Amounts,
-    /// Sorted. A group's key counts its runners; the key's complement counts the runners that forbid the group.
+    /// Runner counts, sorted by key. A group's key counts its members; the bitwise complement of that key counts the runners that forbid
+    /// the group.
     groups: Vec<(u64, u32)>,
 }
 
 impl HostLoad {
-    /// With one more runner of this need.
+    /// A copy with one more runner that has this need.
     #[must_use]
     pub fn with(&self, need: &Need<'_>) -> Self {
         let mut load = self.clone();
@@ -50,32 +53,32 @@ impl HostLoad {
         }
         for key in keys(need.constraints) {
             self.recent.push(key);
-            self.filter[word(key)] |= bits(key);
+            self.filter[filter_word(key)] |= filter_bits(key);
         }
     }
 
-    pub(crate) fn count_named(&mut self, constraints: &Constraints, enter: bool) {
+    pub(crate) fn count_named(&mut self, constraints: &Constraints, adding: bool) {
         let mut keys = keys(constraints).peekable();
         if keys.peek().is_none() && constraints.resources.is_empty() {
             return;
         }
-        let Named { resources, groups } = Arc::make_mut(self.named.get_or_insert_default());
-        count(resources, &constraints.resources, enter);
+        let ResourcesAndGroups { resources, groups } = Arc::make_mut(self.named.get_or_insert_default());
+        count(resources, &constraints.resources, adding);
         for key in keys {
             match groups.binary_search_by_key(&key, |(key, _)| *key) {
-                Ok(at) if enter => groups[at].1 += 1,
+                Ok(at) if adding => groups[at].1 += 1,
                 Ok(at) if groups[at].1 > 1 => groups[at].1 -= 1,
                 Ok(at) => drop(groups.remove(at)),
-                Err(at) if enter => groups.insert(at, (key, 1)),
+                Err(at) if adding => groups.insert(at, (key, 1)),
                 Err(_) => {}
             }
         }
-        if enter {
-            self::keys(constraints).for_each(|key| self.filter[word(key)] |= bits(key));
+        if adding {
+            self::keys(constraints).for_each(|key| self.filter[filter_word(key)] |= filter_bits(key));
         } else {
             self.filter = [0; 8];
             let left = groups.iter().map(|(key, _)| key).chain(&self.recent);
-            left.for_each(|key| self.filter[word(*key)] |= bits(*key));
+            left.for_each(|key| self.filter[filter_word(*key)] |= filter_bits(*key));
         }
         if resources.is_empty() && groups.is_empty() {
             self.named = None;
@@ -88,23 +91,23 @@ impl HostLoad {
         self.named.as_ref().map_or(&NOTHING, |named| &named.resources)
     }
 
-    /// Runners of the group.
+    /// How many runners of the group are on the host.
     #[must_use]
     #[inline]
     pub fn members(&self, group: &Group) -> u32 {
-        self.under(group.key)
+        self.count_for_key(group.key)
     }
 
     /// Whether a runner here forbids the group.
     #[must_use]
     #[inline]
     pub fn forbids(&self, group: &Group) -> bool {
-        self.under(!group.key) > 0
+        self.count_for_key(!group.key) > 0
     }
 
     #[inline]
-    fn under(&self, key: u64) -> u32 {
-        if self.filter[word(key)] & bits(key) != bits(key) {
+    fn count_for_key(&self, key: u64) -> u32 {
+        if self.filter[filter_word(key)] & filter_bits(key) != filter_bits(key) {
             return 0;
         }
         let recent = self.recent.iter().map(|it| u32::from(*it == key)).sum::<u32>();
@@ -118,11 +121,13 @@ fn keys(constraints: &Constraints) -> impl Iterator<Item = u64> {
     constraints.group.iter().map(|group| group.key).chain(forbidden)
 }
 
-const fn word(key: u64) -> usize {
+/// The index of the Bloom filter's word for a key.
+const fn filter_word(key: u64) -> usize {
     (key >> 6 & 7) as usize
 }
 
-const fn bits(key: u64) -> u64 {
+/// The three bits that a key sets in its word of the Bloom filter.
+const fn filter_bits(key: u64) -> u64 {
     1 << (key & 63) | 1 << (key >> 9 & 63) | 1 << (key >> 15 & 63)
 }
 

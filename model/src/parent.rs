@@ -1,4 +1,5 @@
-//! Sessions that agents have started: whose budgets they spend, and who may steer them.
+//! The ancestry of a session that another runner has started. Such a session also spends the budgets of its ancestors, and they may control
+//! it.
 
 use serde::Serialize;
 use uuid::Uuid;
@@ -19,7 +20,7 @@ pub struct Parent {
 }
 
 impl Parent {
-    /// For the sessions that `runner` starts.
+    /// The `Parent` of the sessions that `runner` starts.
     ///
     /// # Errors
     /// They would be nested too deeply.
@@ -41,12 +42,12 @@ impl RunnerSpec {
         self.parent.as_ref().map_or(&[], |parent| &parent.sessions)
     }
 
-    /// The scopes of their budgets.
+    /// The budget scopes (`session:ID`) of its ancestors.
     pub fn inherited_scopes(&self) -> impl Iterator<Item = String> {
         self.ancestors().iter().map(|session| format!("session:{session}"))
     }
 
-    /// Whether `runner` or its session has started it, directly or through others.
+    /// Whether `runner` or its session has started this one, directly or through other sessions.
     #[must_use]
     pub fn descends_from(&self, runner: &RunnerRecord) -> bool {
         self.parent.as_ref().is_some_and(|parent| parent.runner == runner.id)

@@ -1,11 +1,14 @@
-//! Parking: a session releases its host, and its runner is pending until the reason is gone. The program is stopped as for a move, so
-//! its host stores conversation and tree, and an interrupted turn continues at the next start.
+//! Parking: a session releases its host for a higher priority, for lack of memory or because its budget is spent. Its runner is then
+//! pending until that reason is gone. The scheduler and several commands use these rules.
+//!
+//! The program is stopped in an orderly way, so its host saves the conversation and files. A turn (one message and the agent's work on it)
+//! that was interrupted continues at the next start.
 
 use serde::Serialize;
 
 use crate::event::EventKind;
 use crate::id::RunnerId;
-use crate::lifecycle::{After, End, ask_to_stop};
+use crate::lifecycle::{AfterStop, End, ask_to_stop};
 use crate::runner::{Marks, RunnerRecord, RunnerState, Want};
 use crate::session::of_runner;
 use crate::spending::{Cost, blocking_budget, meter};
@@ -19,10 +22,10 @@ pub(crate) const PARKED: &str = "parked";
 pub(crate) const MEMORY_PRESSURE: &str = "memory_pressure";
 /// Reason of an end by the kernel's OOM killer.
 const OOM: &str = "oom";
-/// A session that the kernel kills more often in a row needs more than it can get.
+/// How many consecutive OOM kills a session is resumed after. Beyond that it evidently needs more memory than it can get.
 const OOM_KILLS_MAX: usize = 3;
 
-/// The quiet time after a turn or after input: by then typed input shows as a turn.
+/// How long after a turn or after input a session counts as idle. Typed input shows as a new turn within this time.
 pub const QUIET_MS: u64 = 3000;
 /// A session that has returned from parking keeps its host this long, so that people get to use it.
 pub const PROTECTED_MS: u64 = 5 * 60_000;
@@ -51,26 +54,26 @@ impl Reason {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Parked {
     pub reason: Reason,
-    /// Who needed its room.
+    /// The runner for which it was preempted.
     pub room_for: Option<RunnerId>,
-    /// What its budgets have to cover before it is placed again.
+    /// The cost of the model request that its budgets must cover before it is placed again.
     pub request: Cost,
 }
 
-/// Whether a placed runner may be parked to make room.
+/// When a placed runner may be parked to free its host for another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Victim {
-    /// For any runner, immediately: this request of the session waits for a budget.
+    /// It may be parked now for any runner, because its model request of this cost waits for a budget anyway.
     Blocked(Cost),
-    /// For a higher priority.
+    /// It may be parked now for a runner of higher priority.
     Idle,
-    /// For a higher priority, when its turn has ended.
+    /// It may be parked for a runner of higher priority once its turn has ended.
     Busy,
 }
 
 impl Victim {
-    /// None for runners that are never preempted: a plain command, a task (which ends with its turn anyway), and a runner that someone
-    /// is attached to.
+    /// Returns `None` for a runner that cannot be preempted, such as a plain command, a task (a session that ends after one turn anyway),
+    /// or a session that someone is attached to.
     #[must_use]
     pub fn of(state: &State, runner: &RunnerRecord, now: Millis) -> Option<Self> {
         let runs = runner.state == RunnerState::Running && runner.want == Want::Run;
@@ -85,7 +88,7 @@ impl Victim {
             retry.last.as_ref().is_some_and(|last| last.exit.reason == PARKED)
                 && now.since(retry.placed_at) < PROTECTED_MS
         });
-        // Without a stored end it could not resume on another host.
+        // `problem` means that the session cannot be saved at the moment, so it could not resume on another host.
         if session.summary.task || is_protected || !session.summary.problem.is_empty() {
             return None;
         }
@@ -96,14 +99,14 @@ impl Victim {
         }
     }
 
-    /// Whether that priority may preempt `runner`, now or after its turn.
+    /// Whether a runner with `priority` may preempt `runner`, now or after its turn.
     #[must_use]
     pub fn yields_to(self, runner: &RunnerRecord, priority: i32) -> bool {
         matches!(self, Self::Blocked(_)) || runner.spec.priority < priority
     }
 }
 
-/// Whether it was parked for a budget that has no room yet.
+/// Whether the runner is parked for a budget that still does not cover its next request.
 #[must_use]
 pub fn waits_for_budget(state: &State, runner: &RunnerRecord) -> bool {
     runner.marks.parked.is_some_and(|parked| blocking_budget(state, runner, parked.request).is_some())
@@ -135,10 +138,10 @@ pub fn follows_lack_of_memory(runner: &RunnerRecord) -> bool {
     runner.earlier.last().is_some_and(|start| [MEMORY_PRESSURE, OOM].contains(&start.exit.reason.as_str()))
 }
 
-/// Asks the host of a running session to stop it.
+/// Marks a running session as parked, and asks its host to stop it.
 pub(crate) fn park(tx: &mut Tx<'_>, runner: RunnerRecord, parked: Parked) {
     let marks = Marks { parked: Some(parked), ..runner.marks };
-    ask_to_stop(tx, RunnerRecord { marks, ..runner }, false, After::Move);
+    ask_to_stop(tx, RunnerRecord { marks, ..runner }, false, AfterStop::Move);
 }
 
 /// Whether this end parks the runner for memory. A plain command has no state to resume from.
@@ -148,14 +151,14 @@ pub(crate) fn is_for_memory(runner: &RunnerRecord, end: &End) -> bool {
         && (end.reason == MEMORY_PRESSURE || (end.reason == OOM && oom_kills < OOM_KILLS_MAX))
 }
 
-/// The parking mark of a runner that continues after this end.
+/// The parking mark that a runner gets if it is queued again after this end.
 pub(crate) fn mark_after(runner: &RunnerRecord, end: &End) -> Option<Parked> {
     let memory = Parked { reason: Reason::Memory, room_for: None, request: Cost::default() };
     runner.marks.parked.or_else(|| is_for_memory(runner, end).then_some(memory))
 }
 
 /// Emits the events of a runner that has just become pending, if it is parked.
-pub(crate) fn announce(tx: &mut Tx<'_>, runner: &RunnerRecord) {
+pub(crate) fn emit_parked_events(tx: &mut Tx<'_>, runner: &RunnerRecord) {
     let Some(why) = why(tx.state(), runner) else { return };
     tx.runner_event(EventKind::RunnerParked, runner, &why);
     let session = of_runner(tx.state(), runner).filter(|session| session.summary.activity != "parked");

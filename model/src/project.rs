@@ -1,4 +1,4 @@
-//! Projects: a name, a default command and a quota.
+//! The row of a project, which gives its runners a default directory and command, and limits them by quotas.
 
 use serde::Serialize;
 
@@ -6,13 +6,13 @@ use crate::id::ProjectName;
 use crate::isolation::Isolation;
 use crate::time::Millis;
 
-/// Live runners of a project unless its creator says otherwise.
+/// The default for [`ProjectRecord::max_runners`].
 pub const MAX_RUNNERS_DEFAULT: u32 = 5;
 
-/// A quota above this is a typo: the largest farm aimed at holds ten thousand sessions.
+/// The largest `max_runners`. More must be a typo, since the largest intended cluster holds ten thousand sessions.
 pub const MAX_RUNNERS_LIMIT: u32 = 100_000;
 
-/// Of a project.
+/// The largest [`ProjectRecord::weight`].
 pub const WEIGHT_MAX: u32 = 1000;
 
 /// A project.
@@ -21,17 +21,17 @@ pub struct ProjectRecord {
     pub name: ProjectName,
     /// Directory on the hosts where its runners start, unless a launch says another.
     pub path: String,
-    /// Empty: the host's `$SHELL`.
+    /// The default command. If it is empty, the host's `$SHELL` runs.
     pub command: Vec<String>,
     /// Quota: this many runners are admitted at a time; the others wait.
     pub max_runners: u32,
     pub created_at: Millis,
-    /// Counts the names `<project>-<n>` given so far.
+    /// How many runner names of the form `<project>-<n>` have been generated.
     pub names_given: u64,
-    /// The adapter of its sessions; empty = inferred from the command.
+    /// The adapter, which is the code that drives the agent program of its sessions. If empty, it is inferred from the command.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub agent: String,
-    /// Its share of a full farm, relative to other projects; 0 = 1.
+    /// Its share of a fully used cluster, relative to other projects. 0 counts as 1.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub weight: u32,
     /// When a runner of it was last placed, to the minute. 0 before cluster version 6.
@@ -45,7 +45,7 @@ pub struct ProjectRecord {
     /// The default time zone of its budgets and schedules; empty = none.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub time_zone: String,
-    /// The project file, as of the last launch in its directory.
+    /// The content of the project's `.stratavore.yaml`, as of the last launch in its directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file: Option<Box<crate::ProjectFile>>,
     /// The minimum isolation of its launches.

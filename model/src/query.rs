@@ -1,4 +1,8 @@
-//! Pure reads used by the API, by dispatch and by commands that name things as people do.
+//! Read-only queries of the state: finding runners and hosts by what a person typed, filtering runners, and checking a caller's key. It
+//! also computes a host's desired set, the list of runners that the host must run or stop.
+//!
+//! An epoch is one start of a runner. A fence is the leader's declaration that runners on a silent host are dead, so that they may start
+//! elsewhere; it is said to cover those runners.
 
 use std::collections::BTreeSet;
 
@@ -10,14 +14,14 @@ pub use crate::lease::{
     Coverable, GrantTerms, any_finite_hold, coverable, earlier_boots, effective_policy, grant_terms, hold_ms,
     reboot_waiting, waiting_for_boot,
 };
-use crate::limits::bounded;
-use crate::reply::{Code, Covered, Rejected, called};
+use crate::limits::truncate_text;
+use crate::reply::{Code, Covered, Rejected, name_and_id};
 use crate::role::{Roles, UserRole};
 use crate::runner::{Lost, RunnerRecord, ShownState, Want};
 use crate::state::State;
 use crate::time::Millis;
 
-/// Candidates named in a refusal; more would not be read.
+/// The most candidates that an error message lists.
 const CANDIDATES_SHOWN: usize = 5;
 
 /// Minimum prefix of a session id that names a runner: a mistyped short one must not match.
@@ -38,7 +42,7 @@ pub fn resolve_runner<'a>(state: &'a State, text: &str) -> Result<&'a RunnerReco
             return Ok(runner);
         }
     }
-    // The list of sessions shows their own ids.
+    // `stratavore sessions` shows session ids, so accept those too.
     let of_session = || state.runner(crate::session::resolve(state, text).ok()?.runner?);
     by_prefix(state, text).or_else(|unknown| {
         of_session()
@@ -74,9 +78,10 @@ fn by_prefix<'a>(state: &'a State, prefix: &str) -> Result<&'a RunnerRecord, Rej
     }
 }
 
-/// After `stratavore web`, people say `logs web`.
+/// The error for an unknown runner. It has a special hint if `text` names a project, because people who started a runner with
+/// `stratavore web` often type `logs web`.
 fn no_runner(state: &State, text: &str) -> Rejected {
-    let mut message = format!("there is no runner {:?}", bounded(text));
+    let mut message = format!("there is no runner {:?}", truncate_text(text));
     let mut next = "list them with `stratavore runners --all`".to_owned();
     if let Some(project) = text.parse().ok().filter(|name| state.project(name).is_some()) {
         let mut runners: Vec<_> = state.runners().filter(|runner| runner.project == project).collect();
@@ -114,11 +119,11 @@ pub fn resolve_host<'a>(state: &'a State, text: &str) -> Result<&'a HostRecord, 
     let host = by_name.or_else(|| text.parse().ok().and_then(|id| state.host(id)));
     match host {
         None => {
-            let message = format!("there is no host {:?}", bounded(text));
+            let message = format!("there is no host {:?}", truncate_text(text));
             Err(Rejected::new(Code::HostNotFound, message, "list them with `stratavore hosts`").field("host"))
         }
         Some(host) if host.state == HostState::Removed => {
-            let message = format!("host {} was removed", called(&host.name, host.id));
+            let message = format!("host {} was removed", name_and_id(&host.name, host.id));
             Err(Rejected::new(Code::HostRemoved, message, "choose another host").field("host"))
         }
         Some(host) => Ok(host),
@@ -146,16 +151,17 @@ pub struct DesiredRunner {
     pub want: DesiredWant,
 }
 
-/// A host's desired set, as of the applied index at which the state was read (P14, P16). An unknown or removed host must run nothing.
+/// A host's desired set, as of the applied index at which the state was read (rules P14, P16 in docs/protocol.md). An unknown or removed
+/// host must run nothing.
 #[must_use]
 pub fn desired(state: &State, host: HostId) -> Vec<DesiredRunner> {
     if state.host(host).is_none_or(|host| host.state == HostState::Removed) {
         return Vec::new();
     }
-    state.runners_on(host).filter_map(desired_line).collect()
+    state.runners_on(host).filter_map(desired_entry).collect()
 }
 
-/// Runners that a fence covered and the host has not shown dead: they must be ended before the host is accepted again (P3).
+/// The runners that a fence has covered. The host must end them before it is admitted again (rule P3).
 pub fn covered(state: &State, host: HostId) -> impl Iterator<Item = Covered> + '_ {
     let covered = state.host(host).into_iter().flat_map(|host| &host.covered);
     covered.map(|(runner, epoch)| Covered { runner: *runner, epoch: *epoch })
@@ -165,13 +171,13 @@ pub fn covered(state: &State, host: HostId) -> impl Iterator<Item = Covered> + '
 #[must_use]
 pub fn desired_of(state: &State, runner: RunnerId) -> Option<(HostId, DesiredRunner)> {
     let runner = state.runner(runner)?;
-    Some((runner.occupies()?, desired_line(runner)?))
+    Some((runner.occupies()?, desired_entry(runner)?))
 }
 
-fn desired_line(runner: &RunnerRecord) -> Option<DesiredRunner> {
-    // P2, P8: the machine that now has the host's disk must not execute an epoch of an earlier boot again.
-    let over = runner.state.is_ended() || runner.lost == Some(Lost::HostRebooted);
-    let want = match (over, runner.want) {
+fn desired_entry(runner: &RunnerRecord) -> Option<DesiredRunner> {
+    // A host that has rebooted, or was cloned, must not run an epoch of its earlier boot again (rules P2, P8).
+    let must_be_gone = runner.state.is_ended() || runner.lost == Some(Lost::HostRebooted);
+    let want = match (must_be_gone, runner.want) {
         (true, _) => DesiredWant::Gone,
         (false, Want::Run) => DesiredWant::Run,
         (false, Want::Stop { force }) => {
@@ -190,10 +196,10 @@ fn desired_line(runner: &RunnerRecord) -> Option<DesiredRunner> {
     Some(DesiredRunner { runner: runner.id, epoch: runner.epoch?, want })
 }
 
-/// Which runners; all conditions must hold.
+/// Selects runners. A runner must satisfy all fields.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RunnerFilter {
-    /// Ids, unique id prefixes or names; empty = any. Ended ones count when named.
+    /// Ids, unique id prefixes or names; empty selects any. A runner that is named here is selected even if it has ended.
     pub runners: Vec<String>,
     pub project: Option<ProjectName>,
     /// Empty = any.
@@ -209,7 +215,7 @@ pub struct ResolvedFilter {
     states: Vec<ShownState>,
     include_ended: bool,
     ended_after: Option<Millis>,
-    seen_with: Roles,
+    caller_roles: Roles,
 }
 
 impl RunnerFilter {
@@ -231,7 +237,7 @@ impl RunnerFilter {
             project: self.project.clone(),
             states: self.states.clone(),
             ended_after: None,
-            seen_with: crate::role::ADMIN.clone(),
+            caller_roles: crate::role::ADMIN.clone(),
         })
     }
 }
@@ -241,7 +247,7 @@ impl ResolvedFilter {
     #[must_use]
     pub fn matches(&self, runner: &RunnerRecord) -> bool {
         (self.include_ended || runner.is_live())
-            && self.seen_with.has(UserRole::Viewer, Some(&runner.project))
+            && self.caller_roles.has(UserRole::Viewer, Some(&runner.project))
             && self.ids.as_ref().is_none_or(|ids| ids.contains(&runner.id))
             && self.project.as_ref().is_none_or(|project| *project == runner.project)
             && (self.states.is_empty()
@@ -254,11 +260,12 @@ impl ResolvedFilter {
     ///
     /// # Errors
     /// `not_allowed` when the filter names something that the caller may not see.
+    // RENAME: restricted_to
     pub fn seen_with(self, state: &State, roles: &Roles) -> Result<Self, Rejected> {
         let named =
             self.ids.iter().flatten().filter_map(|id| state.runner(*id)).map(|runner| &runner.project);
         named.chain(&self.project).try_for_each(|project| roles.require(UserRole::Viewer, Some(project)))?;
-        Ok(Self { seen_with: roles.clone(), ..self })
+        Ok(Self { caller_roles: roles.clone(), ..self })
     }
 
     /// The same filter, without runners that had ended by `time`.
@@ -285,7 +292,8 @@ impl ResolvedFilter {
     }
 }
 
-/// The runner's state is `terminated`, as scripts of the first release expect, but people look for it among the failed.
+/// Whether the runner's command failed, was killed by a signal or ran out of time. Its state is still `terminated`, as scripts for the
+/// first release expect, but people look for it among the failed runners.
 #[must_use]
 pub fn ended_with_error(runner: &RunnerRecord) -> bool {
     let exit = runner.exit.as_ref().filter(|_| !runner.is_live());
@@ -293,6 +301,8 @@ pub fn ended_with_error(runner: &RunnerRecord) -> bool {
         || (!runner.is_live() && runner.marks.overdue)
 }
 
+/// Finds a project by name.
+///
 /// # Errors
 /// `project_not_found`.
 pub fn known_project<'a>(
@@ -307,23 +317,23 @@ pub fn known_project<'a>(
     })
 }
 
-/// What the registry says about a key that presents itself as an identity.
+/// Whether a key is registered for the identity that its holder claims.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Admission {
     Admitted,
-    /// The key was registered once: disconnect it and say so.
+    /// The key has been revoked. The node closes the connection and gives that reason.
     Removed,
     /// Never registered, or for another identity.
     Unknown,
 }
 
-/// Checked in every handshake and, on open connections, after every change.
+/// Checks a key. Nodes call this in every TLS handshake, and for open connections after every change of the state.
 #[must_use]
 pub fn admission(state: &State, spki: &SpkiHash, identity: &Actor) -> Admission {
     match state.key(spki) {
         Some(key) if key.identity != *identity => Admission::Unknown,
         Some(key) if key.removed => Admission::Removed,
-        // The key is reserved for a node that only a restore will create: until then it has no owner.
+        // The key is reserved for the node that will restore a backup, and admits nobody until then.
         Some(key) if is_reserved(state, key) => Admission::Unknown,
         Some(_) => Admission::Admitted,
         None => Admission::Unknown,
@@ -368,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_means_the_live_one_then_the_newest() {
+    fn a_name_resolves_to_the_live_runner_or_else_the_newest() {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
         let first = launch_as(&mut lab, "abcdefgh00", "shell");
@@ -417,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn a_desired_set_follows_wishes_and_ends() {
+    fn the_desired_set_reflects_kills_and_ends() {
         let mut lab = Lab::new();
         let host = lab.host("a", 9);
         lab.create_project("web", 9).unwrap();

@@ -1,4 +1,5 @@
-//! The order in which the runners of one project start, and batches that start together.
+//! The order in which the pending runners of one project start, which the scheduler iterates over. A batch is the runners of one launch
+//! that must start together. `god` is an operator's reason for exempting a runner from quotas and budgets, and is empty for other runners.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::iter::Peekable;
@@ -13,20 +14,20 @@ use crate::runner::{QueuePlace, RunnerRecord, RunnerSpec, RunnerState};
 /// Priorities range from minus this value to this value.
 pub const PRIORITY_MAX: i32 = 9;
 
-/// One step of priority is worth this much waiting, so a low one is overtaken only for a bounded time.
+/// One level of priority counts as this much waiting time, so a runner of low priority is overtaken only for a limited time.
 pub const PRIORITY_STEP_MS: u64 = 60 * 60_000;
 
 /// Pending runners of a project: one level for each priority, each in order of arrival.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct PriorityLevels(BTreeMap<i32, BTreeMap<(QueuePlace, RunnerId), Pending>>);
 
-/// Holds the row itself: among a million, a lookup by id takes longer than finding the runner a host.
+/// A pending runner. It holds the row itself, because among a million runners a lookup by id takes longer than finding a host.
 type Pending = (Fingerprint, Arc<RunnerRecord>);
 
-/// Of a runner's need.
+/// A hash of what a runner needs of its host; see [`Need::fingerprint`].
 type Fingerprint = u64;
 
-/// The priority levels of a project, merged.
+/// Iterates over a project's pending runners of all priorities, in the order in which they should start.
 #[derive(Debug)]
 pub struct InOrder<'a> {
     levels: Vec<Peekable<btree_map::Values<'a, (QueuePlace, RunnerId), Pending>>>,
@@ -48,7 +49,7 @@ impl<'a> Iterator for InOrder<'a> {
             while level.next_if(|(fingerprint, _)| self.skipped.contains(fingerprint)).is_some() {}
             level.peek().is_some()
         });
-        let turn = |runner: &RunnerRecord| {
+        let sort_key = |runner: &RunnerRecord| {
             let head_start = i128::from(runner.spec.priority) * i128::from(PRIORITY_STEP_MS);
             (i128::from(runner.created_at.0) - head_start, runner.queued)
         };
@@ -56,7 +57,7 @@ impl<'a> Iterator for InOrder<'a> {
             1 => 0,
             _ => {
                 let levels = self.levels.iter_mut().enumerate();
-                levels.filter_map(|(at, level)| Some((turn(&level.peek()?.1), at))).min()?.1
+                levels.filter_map(|(at, level)| Some((sort_key(&level.peek()?.1), at))).min()?.1
             }
         };
         self.levels[first].next().map(|(_, runner)| &**runner)
@@ -99,19 +100,18 @@ impl PriorityLevels {
         runner: &RunnerRecord,
     ) -> impl Iterator<Item = &'a RunnerRecord> + use<'a> {
         let (batch, lowest) = (runner.batch(), RunnerId::from_random([0; RunnerId::LENGTH]));
-        let behind = self
+        let from_batch_on = self
             .0
             .get(&runner.spec.priority)
             .zip(batch)
             .into_iter()
             .flat_map(move |(level, first)| level.range((first, lowest)..));
-        behind.map(|(_, (_, other))| &**other).take_while(move |other| other.batch() == batch)
+        from_batch_on.map(|(_, (_, other))| &**other).take_while(move |other| other.batch() == batch)
     }
 }
 
 impl RunnerRecord {
-    /// Identifies the batch that the runner must start with, by the queue place of the batch's first runner. Later starts are not part
-    /// of a batch.
+    /// Identifies the runner's batch by the queue position of the batch's first runner. Only a runner's first start belongs to a batch.
     #[must_use]
     pub fn batch(&self) -> Option<QueuePlace> {
         let waits = self.spec.together && self.state == RunnerState::Pending && self.restarts == 0;
@@ -120,14 +120,14 @@ impl RunnerRecord {
 }
 
 impl RunnerSpec {
-    /// Slots, milli CPU and bytes.
+    /// The slots, thousandths of a core and bytes of memory that the runner reserves.
     #[must_use]
     pub fn resources(&self) -> [u128; 3] {
         [self.slots.into(), self.cpu_milli.into(), self.memory_bytes.into()]
     }
 }
 
-/// A batch above the quota would hold its places for ever.
+/// Refuses a batch that is larger than the project's quota of runners. It could never start, and would block the quota for ever.
 pub(crate) fn check_batch(project: &ProjectRecord, spec: &RunnerSpec, count: usize) -> Result<(), Rejected> {
     let ProjectRecord { name, max_runners, .. } = project;
     if !spec.together || !spec.god.is_empty() || count <= *max_runners as usize {

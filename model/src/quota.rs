@@ -1,7 +1,9 @@
-//! Quotas of memory and CPU, global quotas, and those that a project's file brings.
+//! Quotas on the runners, CPU and memory in use: those of a project, those in its `.stratavore.yaml` (the file), and global ones. Launches,
+//! the scheduler and placements check them.
 //!
-//! They count placed runners and are checked at placement, so queue order decides who gets freed capacity. Only a project's
-//! `max_runners` is allocated at admission ([`crate::lifecycle`]). Daily token limits are budgets.
+//! These quotas count placed runners and are checked at placement, so the order of the queue decides who gets freed capacity. A project's
+//! `max_runners` is different: a runner is admitted under it while still pending ([`crate::lifecycle`]). `god` is an operator's reason for
+//! exempting a runner from quotas and budgets, and is empty for other runners.
 
 mod file;
 #[cfg(test)]
@@ -10,7 +12,7 @@ mod usage;
 
 use serde::Serialize;
 
-pub(crate) use self::file::note_launch;
+pub(crate) use self::file::record_launch;
 pub use self::file::{ProjectFile, file_scope};
 pub use self::usage::{Excess, Usage};
 use crate::fit::{Need, fits_nowhere};
@@ -21,16 +23,16 @@ use crate::runner::{RunnerRecord, RunnerSpec};
 use crate::spending::{self, Action, Budget, Period, Unit};
 use crate::state::State;
 
-/// The name of the quota that is a budget.
+/// The name under which users set a daily token limit. It is implemented as a budget, not as a quota.
 pub const TOKENS_PER_DAY: &str = "max-tokens-per-day";
 
 const MIB: u64 = 1 << 20;
-/// Less starts no agent.
+/// The smallest share. An agent program does not start with less.
 const SHARE_MIN: Share = Share { cpu_milli: 100, memory_bytes: 512 * MIB };
-/// The share under a global quota that has no runner count to divide by.
+/// The share under a global quota when there is no limit on runners to divide the quota by.
 const SHARE_DEFAULT: Share = Share { cpu_milli: 1000, memory_bytes: 2048 * MIB };
-/// How many queued runners a launch considers as placed before it.
-const QUEUE_LOOKED_AT: usize = 1000;
+/// How many queued runners a launch assumes to be placed before its own.
+const QUEUE_SCAN_MAX: usize = 1000;
 
 /// What a quota limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,7 +76,7 @@ impl Resource {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scope {
     Project,
-    /// Counts all runners of the project, and holds back those that were launched with the file.
+    /// The quota in the project's file. It counts all runners of the project, but delays only those that were launched with the file.
     File,
     Global,
 }
@@ -113,8 +115,8 @@ impl State {
     }
 }
 
-/// What a start is limited to, and counts as, under a quota on a resource that its launch did not request; 0 = does not apply. It
-/// reserves nothing on a host, so no host is too small for it.
+/// The CPU and memory that a runner gets under a quota if its launch requested none; 0 where no quota applies. The runner is limited to its
+/// share and counts as that much. A share reserves nothing on a host, so no host is too small for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 pub struct Share {
     pub cpu_milli: u32,
@@ -128,15 +130,15 @@ impl Share {
     }
 }
 
-/// The quotas that one launch is under.
-struct Rules {
+/// The quotas that apply to one launch.
+struct ApplicableQuotas {
     project: Quotas,
     file: Quotas,
     global: Quotas,
 }
 
-impl Rules {
-    /// None where nothing but the project's `max_runners` can hold it back.
+impl ApplicableQuotas {
+    /// Returns `None` if no quota other than the project's `max_runners` applies.
     fn of(state: &State, project: &ProjectName, spec: &RunnerSpec) -> Option<Self> {
         let rules = Self {
             project: state.project(project)?.quotas(),
@@ -169,7 +171,8 @@ impl Rules {
         }
     }
 
-    /// An equal part for each runner allowed by the project's quota, or else by the global quota; the file can make it smaller.
+    /// Divides the project's quota, or else the global one, equally among the runners that it allows. The file can only make the result
+    /// smaller.
     fn share_of(&self, resource: Resource, least: u64, default: u64) -> u64 {
         let part = |quotas: Quotas, runners: u64| {
             let limit = Some(quotas.of(resource)).filter(|limit| *limit > 0)?;
@@ -184,26 +187,27 @@ impl Rules {
     }
 }
 
-/// What such a runner would be given if it were placed now.
+/// The share that a runner with this spec would get if it were placed now.
 #[must_use]
 pub fn share(state: &State, project: &ProjectName, spec: &RunnerSpec) -> Share {
-    Rules::of(state, project, spec).map(|rules| rules.share(spec)).unwrap_or_default()
+    ApplicableQuotas::of(state, project, spec).map(|rules| rules.share(spec)).unwrap_or_default()
 }
 
-/// Whether a quota that is checked at placement applies to it.
+/// Whether any quota that is checked at placement applies to a runner with this spec.
 #[must_use]
 pub fn applies(state: &State, project: &ProjectName, spec: &RunnerSpec) -> bool {
-    Rules::of(state, project, spec).is_some()
+    ApplicableQuotas::of(state, project, spec).is_some()
 }
 
-/// Whether the runner exceeds an entire quota, which has been lowered since its launch.
+/// Whether the runner alone exceeds a quota, which happens if the quota was lowered after its launch.
 #[must_use]
 pub fn never_fits(state: &State, runner: &RunnerRecord) -> bool {
     Usage::of(state).excess(&runner.project, &runner.spec, 1).is_some_and(|excess| excess.is_permanent())
 }
 
-/// Why a runner of the project is not admitted.
+/// The message for a runner that waits because its project has reached `max_runners`.
 #[must_use]
+// RENAME: max_runners_message
 pub fn no_place(state: &State, project: &ProjectName) -> String {
     let max = state.project(project).map_or(0, |project| project.max_runners);
     format!(
@@ -212,21 +216,26 @@ pub fn no_place(state: &State, project: &ProjectName) -> String {
     )
 }
 
-/// The budget that is the scope's quota of tokens a day. One that only warns is no quota.
+/// The budget that limits the daily tokens of `scope`, such as `project:NAME`. A budget that only warns does not count.
 #[must_use]
 pub fn tokens_per_day<'a>(state: &'a State, scope: &str) -> Option<&'a Budget> {
     spending::budgets(state, Some(scope))
         .find(|it| (it.period, it.unit) == (Period::Daily, Unit::Tokens) && it.action != Action::Warn)
 }
 
-/// The usage once the queued runners that fit are placed. The queue is not read where it could change nothing.
-fn behind_queue<'a>(state: &'a State, project: &ProjectName, spec: &RunnerSpec, count: usize) -> Usage<'a> {
+/// The quota usage after the queued runners that fit have been placed. The queue is not read if it cannot affect this launch.
+fn usage_after_queue<'a>(
+    state: &'a State,
+    project: &ProjectName,
+    spec: &RunnerSpec,
+    count: usize,
+) -> Usage<'a> {
     let mut usage = Usage::of(state);
     if count == 0 || !applies(state, project, spec) || usage.excess(project, spec, 1).is_some() {
         return usage;
     }
     let is_shared = state.global_quotas() != Quotas::default();
-    for runner in state.queue().take(QUEUE_LOOKED_AT).filter_map(|id| state.runner(id)) {
+    for runner in state.queue().take(QUEUE_SCAN_MAX).filter_map(|id| state.runner(id)) {
         if (is_shared || runner.project == *project)
             && runner.backs_off(state.now()).is_none()
             && !crate::parking::waits_for_budget(state, runner)
@@ -254,15 +263,15 @@ pub(crate) fn check(
     }
 }
 
-/// How many of `count` admitted runners the quotas have room for; with `no_queue` all, or a refusal.
-pub(crate) fn room(
+/// How many of `count` admitted runners fit the quotas. With `no_queue`, the launch is refused unless all fit.
+pub(crate) fn count_within_quotas(
     state: &State,
     project: &ProjectName,
     spec: &RunnerSpec,
     count: usize,
     no_queue: bool,
 ) -> Result<usize, Rejected> {
-    let usage = behind_queue(state, project, spec, count);
+    let usage = usage_after_queue(state, project, spec, count);
     match usage.excess(project, spec, count) {
         None => Ok(count),
         Some(excess) if no_queue => {
@@ -279,7 +288,7 @@ pub(crate) fn check_amount(resource: Resource, amount: u64) -> Result<(), Reject
     let (least, most) = match resource {
         Resource::Runners => (1, crate::limits::RUNNERS_LIVE_MAX as u64),
         Resource::Cpu => (10, u32::MAX.into()),
-        // JSON parsers represent it exactly.
+        // 2^53 is the largest size that all JSON parsers represent exactly.
         Resource::Memory => (16 * MIB, 1 << 53),
     };
     if amount == 0 || (least..=most).contains(&amount) {

@@ -1,5 +1,9 @@
-//! P30: what the state has lost in a recovery, and which runners wait because of that. Pure reads, shared by the planner, the nodes and
-//! apply.
+//! Tells which runners must wait after a recovery (rule P30 in docs/protocol.md). A recovery is a restore from a backup or a forced
+//! recovery of a lost quorum; both can lose the newest log entries. So a runner that is pending here may in fact be running, and a host may
+//! have joined that this state does not know; such a host is called forgotten. The scheduler, the nodes and the commands share these
+//! queries.
+//!
+//! Each recovery raises the cluster's incarnation number. A host is unlisted from then until it has sent the full list of its runners.
 
 use crate::command::REVISED_SINCE;
 use crate::host::{HostRecord, HostState};
@@ -10,19 +14,21 @@ use crate::runner::RunnerRecord;
 use crate::state::State;
 
 impl State {
-    /// Whether a pending runner may have been placed in history that a recovery has lost.
+    /// Whether a pending runner may have been placed by a log entry that a recovery has lost.
     #[must_use]
+    // RENAME: predates_recovery
     pub fn is_from_before(&self, runner: &RunnerRecord) -> bool {
         let Some(cluster) = self.cluster().filter(|cluster| cluster.raised_at_index > 0) else {
             return false;
         };
         let newer = runner.launched_in == Some(cluster.incarnation.n);
-        // A restart has moved it in the queue, but its start from before the recovery may still be running.
+        // A restart gives the runner a new position in the queue, but its start from before the recovery may still be running.
         !newer && (runner.queued.index <= cluster.raised_at_index || runner.restarts > 0)
     }
 
     /// Whether a pending runner may be running on a host that has not listed its runners since the incarnation was raised.
     #[must_use]
+    // RENAME: may_run_on_unlisted_host
     pub fn may_live_unlisted(&self, runner: &RunnerRecord) -> bool {
         self.unlisted_hosts().len() > 0 && self.is_from_before(runner)
     }
@@ -33,7 +39,8 @@ impl State {
         self.is_at(REVISED_SINCE) && self.cluster().is_some_and(|cluster| cluster.raised_at_index > 0)
     }
 
-    /// Whether the holder of a certificate for this host and key joined after the restored state, and is not waited for yet.
+    /// Whether a caller with a certificate for this host id and key should be recorded as a forgotten host: both are unknown, and the
+    /// limits allow another.
     #[must_use]
     pub fn has_forgotten(&self, host: HostId, spki: &SpkiHash) -> bool {
         self.may_have_forgotten()
@@ -43,7 +50,7 @@ impl State {
             && self.hosts().filter(|host| self.is_forgotten(host)).count() < FORGOTTEN_MAX
     }
 
-    /// Whether this is a forgotten host: no key admits it until it has rejoined.
+    /// Whether this row stands for a forgotten host. Its key is not registered, so it is not admitted until it joins again.
     #[must_use]
     pub fn is_forgotten(&self, host: &HostRecord) -> bool {
         host.state != HostState::Removed && self.key(&host.spki).is_none()

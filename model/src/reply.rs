@@ -1,4 +1,7 @@
-//! The reply to an applied entry. A refusal is a reply like any other.
+//! The replies that applying an entry gives to its proposer. A refusal is a reply like any other.
+//!
+//! An epoch is one start of a runner. A fence is the leader's declaration that runners on a silent host are dead, so that they may start
+//! elsewhere; it is said to cover those runners.
 
 use std::sync::Arc;
 
@@ -24,7 +27,7 @@ macro_rules! codes {
             /// Every code.
             pub const ALL: &'static [Self] = &[$(Self::$variant,)*];
 
-            /// The word.
+            /// The code as it appears in JSON and messages.
             #[must_use]
             pub const fn as_str(self) -> &'static str {
                 match self {
@@ -139,7 +142,8 @@ pub struct Rejected {
     pub next: String,
     /// The request's field that is at fault, if one is.
     pub field: Option<String>,
-    /// State time, if the request was refused for the time in its id: this tells the caller that its clock is wrong.
+    /// The cluster's time, if the request was refused because the time in its id is too far off. The caller can compare it with its own
+    /// clock.
     pub cluster_time: Option<Millis>,
 }
 
@@ -150,7 +154,7 @@ impl Rejected {
         Self { code, message: message.into(), next: next.into(), field: None, cluster_time: None }
     }
 
-    pub(crate) fn by_time(self, now: Millis) -> Self {
+    pub(crate) fn with_cluster_time(self, now: Millis) -> Self {
         Self { cluster_time: Some(now), ..self }
     }
 
@@ -161,13 +165,13 @@ impl Rejected {
         self
     }
 
-    /// A field whose value is out of its bounds.
+    /// A refusal for a field whose value is out of bounds.
     #[must_use]
     pub fn bad_argument(field: &str, message: impl Into<String>, next: impl Into<String>) -> Self {
         Self::new(Code::BadArgument, message, next).field(field)
     }
 
-    /// A field that is not a valid name or id.
+    /// A refusal for a field that is not a valid name or id.
     #[must_use]
     pub fn bad_name(field: &str, error: &IdError) -> Self {
         let next = match error {
@@ -177,7 +181,7 @@ impl Rejected {
         Self::new(Code::BadName, error.to_string(), next).field(field)
     }
 
-    /// What P23 turns a panic into.
+    /// The refusal for a command that panicked (rule P23 in docs/protocol.md).
     #[must_use]
     pub fn internal_error() -> Self {
         Self::new(
@@ -188,7 +192,8 @@ impl Rejected {
     }
 }
 
-/// Identifies one report of a host; acknowledged once it is committed.
+/// Identifies one report of a host about one runner; `rev` numbers the reports within an epoch. The host gets it back as an
+/// acknowledgement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct ObservedKey {
     pub runner: RunnerId,
@@ -204,14 +209,14 @@ pub struct RefusedPlacement {
     pub reason: String,
 }
 
-/// One epoch of a runner, as fences name it.
+/// One epoch of a runner that a fence covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Covered {
     pub runner: RunnerId,
     pub epoch: Epoch,
 }
 
-/// An epoch that a fence may not cover.
+/// A runner that a fence was not allowed to cover, with the reason.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RefusedCoverage {
     pub runner: RunnerId,
@@ -222,10 +227,10 @@ pub struct RefusedCoverage {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub enum Reply {
     Rejected(Rejected),
-    /// Nothing more to say.
+    /// The command succeeded and has no result.
     Done,
     Project(ProjectName),
-    /// In the order of the launch. `queued`: why they wait; empty = nothing prevents a start.
+    /// The new runners, in the order of the launch. `queued` is the reason why they wait, or empty if they can start.
     Launched {
         runners: Vec<RunnerId>,
         queued: String,
@@ -242,12 +247,12 @@ pub enum Reply {
     Observed {
         acknowledged: Vec<ObservedKey>,
     },
-    /// The host holds this host epoch from now on.
+    /// The host is admitted. `host_epoch` identifies this admission in its later messages.
     Connected {
         host_epoch: Epoch,
         acknowledged: Vec<ObservedKey>,
     },
-    /// The epochs now proven dead, and those for which coverage was refused.
+    /// The epochs that now count as dead, and those that could not be declared dead.
     Fenced {
         covered: Vec<Covered>,
         refused: Vec<RefusedCoverage>,
@@ -289,7 +294,7 @@ pub struct Outcome {
 }
 
 /// A host as messages refer to it: name and id.
-pub(crate) fn called(name: &HostName, id: HostId) -> String {
+pub(crate) fn name_and_id(name: &HostName, id: HostId) -> String {
     format!("{name} ({id})")
 }
 

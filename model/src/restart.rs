@@ -1,5 +1,5 @@
-//! How often and after what back-off a runner is restarted; [`crate::end`] decides whether it is. Uses only replicated numbers, and
-//! state time.
+//! How often a runner is restarted, and after what back-off; [`crate::end`] decides whether it is. All times are cluster time, the
+//! replicated clock, so that every node computes the same result. An epoch is one start of a runner.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::time::Millis;
 /// `on-failure` restarts this many times in a row; then the runner has failed. `always` never gives up.
 pub const RESTARTS_MAX: u32 = 3;
 
-/// A start that ran this long is stable and resets the restart count. Milliseconds of state time since its placement.
+/// A start that has run this long since its placement counts as stable, and resets the restart counts.
 pub const STABLE_MS: u64 = 10 * 60 * 1000;
 
 /// The wait before the first restart in a row; every further one is twice as long.
@@ -32,22 +32,24 @@ pub const RESTART_LIMIT: &str = "restart_limit";
 pub struct Retry {
     /// Consecutive restarts by the policy. A stable start and `stratavore restart` reset it.
     pub attempts: u32,
-    /// State time before which it is not placed; 0 = immediately, and while it is placed.
+    /// Cluster time before which it is not placed; 0 = immediately, and while it is placed.
     pub not_before: Millis,
-    /// State time of its last placement; 0 = never placed.
+    /// Cluster time of its last placement; 0 = never placed.
     pub placed_at: Millis,
     /// The previous start; before cluster version 6, the last start after which the policy restarted it.
     pub last: Option<LastStart>,
-    /// Consecutive ends caused by neither its command nor a person. A stable start, an exit of its own and `stratavore restart` reset
-    /// it. Not serialized while 0, so that rows of older versions keep their digest.
+    /// Consecutive restarts after ends that neither the command nor a person caused, such as a host failure. A stable start, an exit of the
+    /// command and `stratavore restart` reset it. It is not serialized while 0, so that the hash of older rows stays the same.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    #[serde(rename = "setbacks")]
+    // RENAME: involuntary_restarts
     pub setbacks: u32,
 }
 
-/// Earlier starts that a runner's row remembers.
+/// How many earlier starts a runner's row remembers.
 pub const EARLIER_STARTS_MAX: usize = 16;
 
-/// A start that is over: where its output is, and how it ended.
+/// A start that has ended. `host` has its output.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct LastStart {
     pub epoch: Epoch,
@@ -66,8 +68,8 @@ impl Retry {
         Self { not_before: Millis(0), placed_at: now, ..self }
     }
 
-    /// A person asked for a start: resets the counts.
-    pub(crate) fn by_hand(self) -> Self {
+    /// Resets the counts and the back-off, as a request by a person does.
+    pub(crate) fn reset_counts(self) -> Self {
         Self { attempts: 0, setbacks: 0, not_before: Millis(0), ..self }
     }
 
@@ -89,9 +91,9 @@ pub fn limit(policy: RestartPolicy) -> Option<u32> {
     (policy == RestartPolicy::OnFailure).then_some(RESTARTS_MAX)
 }
 
-/// `restart 2 of 3`, `restart 7`.
+/// Formats a restart count, such as `restart 2 of 3` or `restart 7`.
 #[must_use]
-pub fn count_words(policy: RestartPolicy, attempts: u32) -> String {
+pub fn format_restart_count(policy: RestartPolicy, attempts: u32) -> String {
     match limit(policy) {
         Some(limit) => format!("restart {attempts} of {limit}"),
         None => format!("restart {attempts}"),
@@ -101,6 +103,7 @@ pub fn count_words(policy: RestartPolicy, attempts: u32) -> String {
 impl Exit {
     /// How a command ended, for people: `exited with 3`, `ended by signal 9 (oom)`.
     #[must_use]
+    // RENAME: describe
     pub fn words(&self) -> String {
         let how = match (self.code, self.signal) {
             (_, Some(signal)) => format!("ended by signal {signal}"),
@@ -116,15 +119,16 @@ impl Exit {
 }
 
 impl RunnerRecord {
-    /// The end of the runner's back-off, at state time `now`; none if it may be placed. A time beyond the longest back-off means that
-    /// the clock has since been set back (P4), and is ignored.
+    /// The end of the runner's back-off, at cluster time `now`; none if it may be placed. A time beyond the longest back-off means that the
+    /// clock has since been set back (rule P4 in docs/protocol.md), and is ignored.
     #[must_use]
+    // RENAME: backoff_until
     pub fn backs_off(&self, now: Millis) -> Option<Millis> {
         let until = self.retry.as_ref()?.not_before;
         (until > now && until.since(now) <= BACKOFF_MAX_MS).then_some(until)
     }
 
-    /// The number of consecutive restarts, and their limit: none if the runner's own command was not the reason.
+    /// The number of consecutive restarts, and their limit. There is no limit if the restarts were not caused by the runner's command.
     #[must_use]
     pub fn restarts_in_a_row(&self) -> (u32, Option<u32>) {
         match &self.retry {
@@ -134,7 +138,7 @@ impl RunnerRecord {
         }
     }
 
-    /// The hosts on which its last consecutive starts failed: any other host is preferred.
+    /// The hosts on which the runner's latest starts failed, one after another. The scheduler prefers any other host.
     pub fn failed_on(&self) -> impl Iterator<Item = HostId> + '_ {
         let never_ran = |start: &&LastStart| {
             let word = start.exit.reason.split(':').next().unwrap_or_default();
@@ -165,15 +169,15 @@ mod tests {
         Exit { code: Some(code), reason: "exited".into(), ..Exit::default() }
     }
 
-    /// Placed, and then ended as a host reports it.
+    /// Places the runner, and then reports its exit.
     fn run(lab: &mut Lab, runner: RunnerId, host: HostId, exit: Exit) -> Epoch {
         let epoch = lab.assign(runner, host).unwrap();
         lab.report(host, vec![lab.observed(runner, epoch, 1, RunnerState::Running)]).unwrap();
-        ends(lab, runner, host, epoch, exit);
+        report_exit(lab, runner, host, epoch, exit);
         epoch
     }
 
-    fn ends(lab: &mut Lab, runner: RunnerId, host: HostId, epoch: Epoch, exit: Exit) {
+    fn report_exit(lab: &mut Lab, runner: RunnerId, host: HostId, epoch: Epoch, exit: Exit) {
         let mut ended = lab.observed(runner, epoch, 5, RunnerState::Terminated);
         ended.exit = Some(exit);
         lab.report(host, vec![ended]).unwrap();
@@ -190,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn on_failure_goes_on_three_times_in_a_row_and_then_has_failed() {
+    fn on_failure_restarts_three_times_in_a_row_and_then_fails() {
         let (mut lab, a, b) = lab();
         let runner = lab.launch_policy(RestartPolicy::OnFailure).unwrap();
         let mut last = run(&mut lab, runner, a, exit(7));
@@ -220,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn on_failure_rests_after_success_and_always_does_not_and_never_gives_up() {
+    fn success_ends_an_on_failure_runner_while_always_restarts_without_limit() {
         let (mut lab, a, _) = lab();
         let once = lab.launch_policy(RestartPolicy::OnFailure).unwrap();
         run(&mut lab, once, a, exit(0));
@@ -248,18 +252,18 @@ mod tests {
         for _ in 0..5 {
             let epoch = lab.assign(runner, a).unwrap();
             lab.pass(STABLE_MS);
-            ends(&mut lab, runner, a, epoch, exit(1));
+            report_exit(&mut lab, runner, a, epoch, exit(1));
             assert_eq!(lab.state.runner(runner).unwrap().retry.as_ref().unwrap().attempts, 1);
             lab.pass(BACKOFF_FIRST_MS);
         }
         let epoch = lab.assign(runner, a).unwrap();
         lab.pass(STABLE_MS - 1);
-        ends(&mut lab, runner, a, epoch, exit(1));
+        report_exit(&mut lab, runner, a, epoch, exit(1));
         assert_eq!(lab.state.runner(runner).unwrap().retry.as_ref().unwrap().attempts, 2);
     }
 
     #[test]
-    fn what_somebody_ended_stays_ended() {
+    fn a_runner_that_a_person_ended_is_not_restarted() {
         for reason in ["host_stopped", "killed", "something new"] {
             let (mut lab, a, _) = lab();
             let runner = lab.launch_policy(RestartPolicy::Always).unwrap();
@@ -270,8 +274,8 @@ mod tests {
         let runner = lab.launch_policy(RestartPolicy::Always).unwrap();
         let epoch = lab.assign(runner, a).unwrap();
         lab.kill(&[runner], false).unwrap();
-        // The command was quicker than the kill.
-        ends(&mut lab, runner, a, epoch, exit(1));
+        // The command exits by itself before the kill reaches it.
+        report_exit(&mut lab, runner, a, epoch, exit(1));
         assert_eq!(shown(&lab, runner).0, ShownState::Terminated);
         lab.restart(runner).unwrap();
         run(&mut lab, runner, a, exit(1));
@@ -319,18 +323,18 @@ mod tests {
         lab.fence(a, HOLD_WAITED, &[runner]).unwrap();
         let epoch = lab.assign(runner, b).unwrap();
         let expired = Exit { signal: Some(9), reason: "lease_expired".into(), ..Exit::default() };
-        ends(&mut lab, runner, b, epoch, expired);
+        report_exit(&mut lab, runner, b, epoch, expired);
         let record = lab.state.runner(runner).unwrap();
         let retry = record.retry.clone().unwrap();
         assert_eq!((retry.attempts, record.restarts_in_a_row()), (1, (2, None)));
         lab.pass(1000);
         lab.assign(runner, b).unwrap();
-        let said = [
+        let expected_reasons = [
             "on-failure: exited with 1; restart 1 of 3 in 1 s",
             "host_fenced",
             "lease_expired; again in 1 s",
         ];
-        assert_eq!(restarted(&lab)[..3], said);
+        assert_eq!(restarted(&lab)[..3], expected_reasons);
     }
 
     #[test]
@@ -349,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn p4_a_clock_that_was_set_back_holds_nobody_up() {
+    fn p4_setting_the_clock_back_does_not_prolong_a_back_off() {
         let (mut lab, a, _) = lab();
         let runner = lab.launch_policy(RestartPolicy::Always).unwrap();
         lab.pass(365 * crate::DAY_MS);

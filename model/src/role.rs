@@ -1,4 +1,5 @@
-//! What people may do. A role holds everywhere or in one project, and includes the lower ones.
+//! The roles of users, and the role that each command requires. A role applies to the whole cluster or to one project, and includes the
+//! lower roles. `god` is an operator's reason for exempting a runner from quotas and budgets, and is empty for other runners.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,7 +13,7 @@ use crate::query::resolve_runner;
 use crate::reply::{Code, Rejected};
 use crate::state::State;
 
-/// From the lowest up.
+/// The roles, from the lowest to the highest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum UserRole {
     Viewer,
@@ -35,7 +36,7 @@ impl UserRole {
     }
 }
 
-/// All roles of one person.
+/// All roles of one person: one for the whole cluster, and one for each project.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Roles {
     pub global: Option<UserRole>,
@@ -44,7 +45,7 @@ pub struct Roles {
 
 static NONE: Roles = Roles { global: None, projects: BTreeMap::new() };
 static VIEWER: Roles = Roles::everywhere(UserRole::Viewer);
-/// The roles of anyone who was given none: the founder, and the users and tokens of the first release.
+/// The roles of a user whose row names none: the user who created the cluster, and the users and tokens of the first release.
 pub static ADMIN: Roles = Roles::everywhere(UserRole::Admin);
 
 impl Roles {
@@ -53,7 +54,7 @@ impl Roles {
         Self { global: Some(role), projects: BTreeMap::new() }
     }
 
-    /// Nodes query each other's status.
+    /// The roles of an actor. A node is a viewer, because nodes query each other's status.
     #[must_use]
     pub fn of<'a>(state: &'a State, actor: &Actor) -> &'a Self {
         match actor {
@@ -64,7 +65,7 @@ impl Roles {
         }
     }
 
-    /// Without a project: for the whole cluster.
+    /// Whether the person has at least `role` in `project`, or for the whole cluster if `project` is `None`.
     #[must_use]
     pub fn has(&self, role: UserRole, project: Option<&ProjectName>) -> bool {
         self.global >= Some(role) || project.and_then(|project| self.projects.get(project)) >= Some(&role)
@@ -82,6 +83,8 @@ impl Roles {
             && other.projects.iter().all(|(project, role)| self.has(*role, Some(project)))
     }
 
+    /// Requires a role, as [`Self::has`] defines it.
+    ///
     /// # Errors
     /// `not_allowed`, unless [`Self::has`].
     pub fn require(&self, role: UserRole, project: Option<&ProjectName>) -> Result<(), Rejected> {
@@ -95,7 +98,7 @@ impl Roles {
         ))
     }
 
-    /// `place` follows the role's name.
+    /// The refusal for a missing role. `place` is the text after the role's name, such as " in project web".
     #[must_use]
     pub fn refusal(&self, role: UserRole, place: &str) -> Rejected {
         let message = format!("that takes the role {}{place}; yours: {self}", role.as_str());
@@ -127,8 +130,8 @@ impl UserRecord {
     }
 }
 
-/// Checked in apply, not only by the API: by then a name may mean another runner, and a role may be gone. A command that is not listed
-/// requires admin.
+/// Checks that the actor's roles allow the command; a command that is not listed requires admin. The API checks this too, but by the time
+/// the entry is applied, a name may refer to another runner or a role may have been taken away.
 pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(), Rejected> {
     use UserRole::{Admin, Developer, Operator};
     let roles = Roles::of(state, actor);
@@ -136,24 +139,25 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
         return Ok(());
     }
     // If the runner does not exist, the command itself refuses.
-    let of_runner = |role, name: &str| {
+    let require_for_runner = |role, name: &str| {
         resolve_runner(state, name).map_or(Ok(()), |runner| roles.require(role, Some(&runner.project)))
     };
-    let of_session =
+    let require_for_session =
         |id| state.session(id).map_or(Ok(()), |session| roles.require(Developer, Some(&session.project)));
-    let of_launch = |launch: &Launch| match launch.spec.priority {
+    let require_for_launch = |launch: &Launch| match launch.spec.priority {
         ..=0 if launch.spec.god.is_empty() => roles.require(Developer, Some(&launch.project)),
         _ => roles.require(Operator, None),
     };
-    let of_budget = |scope| roles.require(Operator, crate::spending::project_of(state, scope).as_ref());
+    let require_for_budget =
+        |scope| roles.require(Operator, crate::spending::project_of(state, scope).as_ref());
     match command {
         Command::UseTerminal(_) | Command::RegisterKey(_) => Ok(()),
         Command::SetSecret(secret) if secret.project.is_none() => Ok(()),
         Command::CreateBearer(link) if link.roles.is_none() => Ok(()),
         Command::AdmitDevice(_) => Ok(()),
         Command::RevokeBearer(own) if state.key(&own.key).is_some_and(|key| key.identity == *actor) => Ok(()),
-        Command::Launch(launch) => of_launch(launch),
-        Command::CreateSchedule(schedule) => of_launch(&schedule.launch),
+        Command::Launch(launch) => require_for_launch(launch),
+        Command::CreateSchedule(schedule) => require_for_launch(&schedule.launch),
         Command::RemoveSchedule(target) => {
             state.schedule(&target.id).map_or(Ok(()), |row| roles.require(Developer, Some(&row.project)))
         }
@@ -165,30 +169,29 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
             state.policy(&target.id).map_or(Ok(()), |row| roles.require(Developer, row.project.as_ref()))
         }
         Command::AddChannel(_) if !roles.has_in_any_project(Developer) => Err(roles.refusal(Developer, "")),
-        // The roles at delivery time decide what a channel receives.
+        // What a channel may receive is checked at each delivery, against the owner's roles at that time.
         Command::AddChannel(_) => Ok(()),
         Command::RemoveChannel(target) if *actor == Actor::User(target.owner.clone()) => Ok(()),
         // More weight comes at the expense of the other projects.
         Command::UpdateProject(update) if update.weight.is_some() => roles.require(Operator, None),
         Command::CreateProject(_) | Command::SetSecret(_) => roles.require(Developer, command.project()),
         Command::Kill(kill) => match &kill.selector {
-            Selector::Runners(names) => names.iter().try_for_each(|name| of_runner(Developer, name)),
+            Selector::Runners(names) => names.iter().try_for_each(|name| require_for_runner(Developer, name)),
             Selector::Project(project) => roles.require(Developer, Some(project)),
-            // Selects only the runners that the person may end.
+            // The command itself then selects only the runners that the person may end.
             Selector::All => Ok(()),
         },
         Command::Restart(restart) => match resolve_runner(state, &restart.runner) {
             Ok(runner) if !runner.spec.god.is_empty() => roles.require(Operator, None),
-            _ => of_runner(Developer, &restart.runner),
+            _ => require_for_runner(Developer, &restart.runner),
         },
-        Command::MoveSession(target) => of_session(target.session),
-        Command::DeleteSession(target) => of_session(target.session),
-        Command::AdoptSession(found) => {
-            of_session(found.session.id).and_then(|()| roles.require(Developer, Some(&found.session.project)))
-        }
-        Command::SetBudget(set) => of_budget(&set.scope),
-        Command::ResetBudget(reset) => of_budget(&reset.scope),
-        Command::DeclareRunnerDead(dead) => of_runner(Operator, &dead.runner),
+        Command::MoveSession(target) => require_for_session(target.session),
+        Command::DeleteSession(target) => require_for_session(target.session),
+        Command::AdoptSession(found) => require_for_session(found.session.id)
+            .and_then(|()| roles.require(Developer, Some(&found.session.project))),
+        Command::SetBudget(set) => require_for_budget(&set.scope),
+        Command::ResetBudget(reset) => require_for_budget(&reset.scope),
+        Command::DeclareRunnerDead(dead) => require_for_runner(Operator, &dead.runner),
         Command::SetQuota(_) | Command::UpdateProject(_) => roles.require(Operator, command.project()),
         Command::SetResourceQuotas(_) => roles.require(Operator, command.project()),
         Command::AdoptRunner(_)

@@ -1,42 +1,43 @@
-//! Estimates whether a launch finds capacity immediately, before the planner has decided.
+//! Estimates whether the hosts have capacity for a launch right now. The launch command needs this for its reply and for `--no-queue`,
+//! before the scheduler has placed anything. A slot is a unit of a host's capacity; a runner takes one by default.
 
 use crate::fit::{Misfit, Need, misfit};
 use crate::host::HostRecord;
 use crate::load::HostLoad;
 use crate::state::State;
 
-/// How many queued runners are considered for a launch that must not wait. A longer queue waits for something other than capacity, or is
-/// being placed.
-const QUEUE_LOOKED_AT: usize = 1000;
+/// How many queued runners are considered for a launch that must not wait. If the queue is longer, it waits for something other than
+/// capacity, or is being placed right now.
+const QUEUE_SCAN_MAX: usize = 1000;
 
-pub(crate) enum Room {
+pub(crate) enum Capacity {
     Enough,
-    /// Suitable hosts exist, but are full or claimed by the queue.
+    /// Suitable hosts exist, but they are full or the queued runners will fill them.
     Full,
+    /// No host that accepts runners is suitable.
     Nowhere,
 }
 
-/// Whether `count` more runners of this need fit now. An estimate, biased so as never to report queueing when there is none; the planner
-/// decides.
-pub(crate) fn room(state: &State, need: &Need<'_>, count: usize) -> Room {
+/// Estimates whether `count` more runners with this need fit now. In doubt it says that they do; the scheduler has the last word.
+pub(crate) fn estimate_capacity(state: &State, need: &Need<'_>, count: usize) -> Capacity {
     let asked = u64::from(need.slots).saturating_mul(count as u64).saturating_add(state.queued_slots());
     let mut hosts = state.placeable().take_while(|(host, load)| !Misfit::Slots.applies(host, load, need));
     if asked <= state.free_slots()
-        && count <= state.shared_room(need.constraints)
+        && count <= state.shared_capacity(need.constraints)
         && hosts.any(|(host, load)| misfit(host, &load, need).is_none())
     {
-        return Room::Enough;
+        return Capacity::Enough;
     }
     let suits =
         |(host, load): (&HostRecord, HostLoad)| misfit(host, &load, need).is_none_or(Misfit::is_resource);
-    if state.placeable().any(suits) { Room::Full } else { Room::Nowhere }
+    if state.placeable().any(suits) { Capacity::Full } else { Capacity::Nowhere }
 }
 
 /// How many of `count` runners of this need fit after the queue is placed, with each queued runner on the host with the most free slots,
 /// as the planner spreads them.
-pub(crate) fn places_behind_queue(state: &State, need: &Need<'_>, count: usize) -> usize {
+pub(crate) fn count_fitting_after_queue(state: &State, need: &Need<'_>, count: usize) -> usize {
     let mut hosts: Vec<_> = state.placeable().collect();
-    for queued in state.queue().take(QUEUE_LOOKED_AT).filter_map(|id| state.runner(id)) {
+    for queued in state.queue().take(QUEUE_SCAN_MAX).filter_map(|id| state.runner(id)) {
         if crate::parking::waits_for_budget(state, queued) {
             continue;
         }
@@ -46,18 +47,19 @@ pub(crate) fn places_behind_queue(state: &State, need: &Need<'_>, count: usize) 
             load.take(&need);
         }
     }
-    let mut places = 0;
+    let mut fitting = 0;
     for (host, mut load) in hosts {
-        while places < count && misfit(host, &load, need).is_none() {
-            places += 1;
+        while fitting < count && misfit(host, &load, need).is_none() {
+            fitting += 1;
             load.take(need);
         }
     }
-    places
+    fitting
 }
 
-/// The resource that the first suitable host is short of; slots, if the queue has claimed the rest.
-pub(crate) fn scarce(state: &State, need: &Need<'_>) -> &'static str {
+/// Names the resource that the first suitable host lacks, for an error message. If no host lacks one, the queued runners will take the
+/// slots.
+pub(crate) fn scarce_resource(state: &State, need: &Need<'_>) -> &'static str {
     let resource =
         |(host, load): (&HostRecord, HostLoad)| misfit(host, &load, need).filter(|m| m.is_resource());
     match state.placeable().find_map(resource) {

@@ -1,4 +1,4 @@
-//! Rows: the unit in which state is persisted, hashed and shipped.
+//! Rows and their tables. The replicated state is persisted, hashed and sent to other nodes row by row.
 
 use std::sync::Arc;
 
@@ -84,7 +84,7 @@ impl Table {
     }
 }
 
-/// What names a row.
+/// The primary key of a row, which includes its table.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum RowKey {
     Cluster,
@@ -97,11 +97,11 @@ pub enum RowKey {
     Project(ProjectName),
     Runner(RunnerId),
     Dedup(Uuid, Actor),
-    /// By its first event.
+    /// A segment (a run of consecutive events) is identified by its first event.
     Segment(EventId),
     History,
     Session(Uuid),
-    /// By holder and name.
+    /// A secret is identified by its owner and its name.
     Secret(String, String),
     Schedule(String),
     Spending(String),
@@ -137,7 +137,7 @@ impl RowKey {
         }
     }
 
-    /// Bytes that name the row within its table, unique and in the order of the key.
+    /// The key as bytes, which are unique within the table and sort like the key.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         match self {
@@ -166,7 +166,8 @@ impl RowKey {
     }
 }
 
-/// One row of replicated state. Large rows are shared, since the state, the pending write and the undo record all hold a changed row.
+/// One row of replicated state. Large rows are behind an `Arc`, because the state, the pending disk write and the transaction's undo log
+/// all hold a changed row.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub enum Row {
     Cluster(Arc<ClusterRecord>),
@@ -191,7 +192,7 @@ pub enum Row {
 }
 
 impl Row {
-    /// What names it.
+    /// The row's primary key.
     #[must_use]
     pub fn key(&self) -> RowKey {
         match self {
@@ -224,7 +225,7 @@ impl Row {
     }
 }
 
-macro_rules! shared {
+macro_rules! from_record {
     ($($variant:ident $record:ty,)*) => {
         $(impl From<$record> for Row {
             fn from(record: $record) -> Self {
@@ -234,7 +235,7 @@ macro_rules! shared {
     };
 }
 
-shared! {
+from_record! {
     Cluster ClusterRecord,
     Node NodeRecord,
     Host HostRecord,

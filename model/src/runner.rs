@@ -1,4 +1,11 @@
-//! Runners: one command under one id, started once per epoch.
+//! The row of a runner: one command that the cluster runs, under one id through all its restarts.
+//!
+//! An epoch is one start of a runner. A runner is lost while the cluster cannot tell whether it runs. A shim is the process on a host that
+//! supervises one runner and kills it at its deadline. A runner's hold is how long it may keep running while its host has no contact with
+//! the leader. When its host loses contact, a `stop` runner stops and may start elsewhere, while a `keep` runner runs on and is never
+//! replaced. A fence is the leader's declaration that runners on a silent host are dead, so that they may start elsewhere; it is said to
+//! cover those runners. A recovery is a restore from a backup or a forced recovery of a lost quorum; both can lose the newest log entries.
+//! A parked session has released its host, and resumes later.
 
 mod state;
 
@@ -18,7 +25,7 @@ use crate::restart::{LastStart, Retry};
 use crate::session::SessionSpec;
 use crate::time::Millis;
 
-/// What becomes of a runner whose host lost contact (P9).
+/// What becomes of a runner whose host lost contact (rule P9 in docs/protocol.md).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize)]
 pub enum OnDisconnect {
     #[default]
@@ -47,19 +54,19 @@ impl RestartPolicy {
     }
 }
 
-/// The requested configuration; immutable for the life of a runner. [`Default`] is an empty command on a PTY-less slot.
+/// What the launch requested. It normally stays the same for the life of the runner.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct RunnerSpec {
-    /// argv. In a launch empty = the project's; in a record empty = the host's `$SHELL`.
+    /// The command line. If it is empty in a launch, the project's command is used; if that is empty too, the host's `$SHELL` runs.
     pub command: Vec<String>,
-    /// In the order given; the last of equal names wins at the host.
+    /// Environment variables in the order given. If a name occurs twice, the host uses the last value.
     pub env: Vec<(String, String)>,
-    /// In a launch empty = the project's path.
+    /// The working directory. If it is empty in a launch, the project's path is used.
     pub workdir: String,
     pub tty: bool,
-    /// 0 in a launch = 1.
+    /// How many units of the host's capacity it takes. A launch with 0 gets 1.
     pub slots: u32,
-    /// 0 = no reservation, no limit.
+    /// Thousandths of a core; 0 means no reservation and no limit.
     pub cpu_milli: u32,
     /// 0 = no reservation, no limit.
     pub memory_bytes: u64,
@@ -68,7 +75,7 @@ pub struct RunnerSpec {
     /// Name or id of the only host it may run on; empty = any. Resolved into [`RunnerRecord::pinned`].
     pub host: String,
     pub on_disconnect: OnDisconnect,
-    /// 0 = the cluster's.
+    /// The hold; 0 means the cluster's default.
     pub hold_ms: u64,
     pub restart: RestartPolicy,
     /// The size that its terminal starts with; 0 = the host's default.
@@ -79,7 +86,7 @@ pub struct RunnerSpec {
     /// None for a plain command.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub session: Option<Box<SessionSpec>>,
-    /// Without a terminal: its input is at EOF from the start.
+    /// For a runner without a terminal: its standard input is closed from the start.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub no_stdin: bool,
     /// Higher ones start first; see [`crate::queue`].
@@ -91,7 +98,8 @@ pub struct RunnerSpec {
     /// Time limit of each start, from its placement; 0 = no limit.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub max_runtime_ms: u64,
-    /// An operator's reason for exempting it from quotas and budgets; empty = not exempt. Its usage still counts towards them.
+    /// An operator's reason for exempting the runner from quotas and budgets (`--god`); empty if it is not exempt. Its usage still counts
+    /// towards them.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub god: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -103,7 +111,7 @@ pub struct RunnerSpec {
     pub file: Option<Box<crate::ProjectFile>>,
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub isolation: Isolation,
-    /// Set by the node, when a runner has asked for the launch.
+    /// The runner that asked for this launch, if one did. The node sets it, not the caller.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub parent: Option<Box<crate::Parent>>,
 }
@@ -120,7 +128,7 @@ pub struct Exit {
     pub user_cpu_ms: u64,
     pub system_cpu_ms: u64,
     pub max_rss_bytes: u64,
-    /// Processes of the tree that could not be ended; they block a restart (P15).
+    /// Processes of the tree that could not be ended; they block a restart (rule P15).
     pub leftovers: Vec<String>,
     /// Why the command did not start, for people. Empty before cluster version 6.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -131,22 +139,22 @@ pub struct Exit {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum Want {
     Run,
-    /// `force`: straight to KILL.
+    /// With `force`, the runner gets SIGKILL without a grace period.
     Stop {
         force: bool,
     },
 }
 
-/// Why a placed runner is shown as lost (P15: an overlay; the epoch continues).
+/// Why a placed runner is shown as lost. Being lost does not change its state or end its epoch (rule P15).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum Lost {
-    /// Its host does not renew (P7).
+    /// Its host no longer renews its lease (rule P7).
     HostUnreachable,
-    /// Its host is connected and had seen its placement, but did not list it (P14).
+    /// Its host had received its placement, but left it out of the list of runners that it sent on connecting (rule P14).
     NotListed,
-    /// Its host came back under another boot id, and that is not proof enough yet (P8).
+    /// Its host has a new boot id. That does not prove the runner's end yet, since it may come from a clone of the machine (rule P8).
     HostRebooted,
-    /// Its host was removed, and its hold has not passed yet (P18).
+    /// Its host was removed, and its hold has not passed yet (rule P18).
     HostRemoved,
 }
 
@@ -181,26 +189,26 @@ pub struct RunnerRecord {
     pub project: ProjectName,
     pub spec: Arc<RunnerSpec>,
     pub state: RunnerState,
-    /// Only while placed.
+    /// Set only while the runner is placed on a host.
     pub lost: Option<Lost>,
     pub want: Want,
-    /// A restart was requested while it was live: it becomes pending as soon as its end is reported. For an ended runner: it restarts
-    /// when no process of its last start is left.
+    /// Whether the runner becomes pending again once it has ended and none of its processes is left.
     pub restart_wanted: bool,
-    /// Counts against its project's quota: pending with a quota place, or placed. False = waits for quota, or ended.
+    /// Whether it counts against its project's `max_runners`. It is false while the runner waits for that quota, and after it has ended.
     pub admitted: bool,
     pub queued: QueuePlace,
-    /// P2; none while pending.
+    /// The current epoch (rule P2), or `None` while the runner is pending.
     pub epoch: Option<Epoch>,
     /// None while pending, and when it ended without ever being placed.
     pub host: Option<HostId>,
-    /// P9: the policy it was placed with. `keep` while pending, and for `stop` where the host cannot fence (P11).
+    /// The policy that it was placed with (rule P9). It is `keep` while pending, and also if `stop` was requested but the host cannot
+    /// guarantee to kill the runner (rule P11).
     pub on_disconnect: OnDisconnect,
-    /// P9: fixed at its placement, between the lease and the longest hold; 0 while pending.
+    /// The hold that was fixed at its placement (rule P9), or 0 while it is pending.
     pub hold_ms: u64,
     /// The only host it may run on.
     pub pinned: Option<HostId>,
-    /// Revision of the newest report applied in this epoch; counted by the shim from 1 (P15).
+    /// The number of the newest report that was applied in this epoch. The shim numbers its reports from 1 (rule P15).
     pub rev: u64,
     /// 0 until started.
     pub pid: u32,
@@ -209,44 +217,46 @@ pub struct RunnerRecord {
     /// Why it is in its state; empty when nothing needs saying.
     pub reason: String,
     pub created_at: Millis,
-    /// By the host's clock.
+    /// When it started, by the host's clock.
     pub started_at: Option<Millis>,
-    /// By the cluster's clock.
+    /// When it ended, by the cluster's clock.
     pub ended_at: Option<Millis>,
     pub created_by: Actor,
-    /// P25: the launch's request id, kept as long as the row.
+    /// The launch's request id, kept as long as the row (rule P25).
     pub request_id: Option<Uuid>,
-    /// Place among the runners of one launch.
+    /// Its index among the runners of its launch.
     pub ordinal: u32,
     /// The request that last asked to stop or restart it.
     pub stop_request_id: Option<Uuid>,
     pub restarts: u32,
-    /// False only for an epoch closed without proof that its process tree is gone. Until its host gives that proof, the runner holds
-    /// capacity there and cannot be restarted (P8).
+    /// False only if the runner has ended without proof that all its processes are gone. Until that is proven, it takes capacity on its
+    /// host and cannot be restarted (rule P8).
     pub settled: bool,
-    /// Set for a runner with a restart policy, or one that restarted automatically. Like the following fields, not serialized when
-    /// absent, so that rows of older versions keep their canonical form (P22).
+    /// Set for a runner that has a restart policy or was restarted automatically. This and the following fields are not serialized when
+    /// absent, so that the hash of older rows stays the same (rule P22).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry: Option<Retry>,
-    /// P30: the incarnation in which it was launched or last placed: none of its processes is older. None if a host brought it.
+    /// The cluster's incarnation (a number that each recovery raises) when the runner was launched or last placed (rule P30). It is `None`
+    /// for a runner that the cluster only learned of from a host.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub launched_in: Option<u64>,
-    /// Its ended starts, newest last, at most [`crate::restart::EARLIER_STARTS_MAX`]. None before cluster version 6.
+    /// Its ended starts, newest last, at most [`crate::restart::EARLIER_STARTS_MAX`]. Empty before cluster version 6.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub earlier: Vec<LastStart>,
-    /// None before cluster version 6.
+    /// Empty before cluster version 6.
     #[serde(skip_serializing_if = "Marks::is_empty")]
     pub marks: Marks,
 }
 
-/// Facts about a runner that are only needed when its epoch ends.
+/// Extra facts about the current start of a runner, most of which decide what happens when it ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 pub struct Marks {
-    /// It was asked to stop because its host is being drained: if it exits on its own, that counts as a normal exit.
+    /// It was asked to stop in order to continue on another host. If its command exits by itself first, that counts as a normal exit.
     pub moves: bool,
-    /// P30: the incarnation in which it was killed while a host that may have it had not listed yet.
+    /// The incarnation in which it was killed, if some host had not reported its runners since the recovery. Should that host have the
+    /// runner, it must stop it (rule P30).
     pub killed_in: Option<u64>,
-    /// P8: it ran under an earlier boot of its host, and only that boot's silence proves its end.
+    /// Set if it ran under an earlier boot of its host. It counts as ended only once that boot has been silent for the hold (rule P8).
     pub boot: Option<EarlierBoot>,
     /// When its `max_runtime_ms` is over.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
@@ -264,24 +274,24 @@ pub struct Marks {
 }
 
 impl Marks {
-    /// Nothing to remember.
+    /// Whether no mark is set.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 }
 
-/// A boot that a later one has followed, or a machine that has been cloned.
+/// A boot of a host that was followed by another boot id, through a reboot or a clone of the machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct EarlierBoot {
-    /// No renewal of this host epoch may arrive for the length of the hold.
+    /// Identifies that boot's lease. The boot counts as over if no renewal of this lease arrives for the length of the hold.
     pub host_epoch: Epoch,
-    /// P13: the extension that maintenance may have granted it.
+    /// How much cluster maintenance may have extended that boot's holds (rule P13).
     pub widened_ms: u64,
 }
 
 impl RunnerRecord {
-    /// P14: a host has listed it, and the cluster does not know its command.
+    /// Whether the cluster learned of the runner only from a host's report, and so does not know its command (rule P14).
     pub(crate) fn is_command_unknown(&self) -> bool {
         self.created_by == Actor::System && self.spec.command.is_empty()
     }
@@ -307,7 +317,7 @@ impl RunnerRecord {
         !self.state.is_ended()
     }
 
-    /// The host whose capacity it uses: it is placed there, or closed without proof that its tree is gone.
+    /// The host whose capacity the runner uses: it is placed there, or has ended there without proof that its processes are gone.
     #[must_use]
     pub const fn occupies(&self) -> Option<HostId> {
         if self.state.is_placed() || !self.settled { self.host } else { None }

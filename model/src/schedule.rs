@@ -1,4 +1,5 @@
-//! Launches that are to happen later. Apply knows no calendar: each instant comes with an entry.
+//! Schedules: launches that happen at a later time, once or repeatedly. This crate has no calendar, so a node computes each due time and
+//! puts it in the log entry.
 
 use serde::Serialize;
 
@@ -8,7 +9,7 @@ use crate::identity::Actor;
 use crate::runner::RunnerSpec;
 use crate::time::Millis;
 
-/// The leader checks each schedule every second.
+/// The most schedules in a cluster. It is limited because the leader checks each one every second.
 pub const SCHEDULES_MAX: usize = 1000;
 
 /// A schedule.
@@ -22,12 +23,12 @@ pub struct ScheduleRecord {
     pub spec: RunnerSpec,
     pub no_queue: bool,
     pub created_by: Actor,
-    /// Empty = once.
+    /// A cron expression, or empty for a schedule that fires once.
     pub cron: String,
     pub time_zone: String,
-    /// None when its last occurrence launched nothing: the schedule stays to show why.
+    /// When it fires next. It is `None` if the final occurrence launched nothing; the schedule is then kept to show why.
     pub next_at: Option<Millis>,
-    /// Of its last launch.
+    /// The runners of its last launch.
     pub runners: Vec<RunnerId>,
     /// Why it launched nothing the last time; else empty.
     pub skipped: String,

@@ -13,7 +13,7 @@ use crate::time::Millis;
 /// A secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct SecretRecord {
-    /// See [`holder`].
+    /// The owner, in the form that [`holder`] returns.
     pub holder: String,
     pub name: String,
     pub secret_value: SecretBytes,

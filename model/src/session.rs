@@ -1,4 +1,8 @@
-//! Sessions: a conversation with its work tree, which outlives runners. The row is small; the content is in the store.
+//! The row of a session: one conversation of an agent program, with its files. A session outlives its runners; the runner that currently
+//! runs it is its owner. The row is small, because the content is in the store, the nodes' replicated storage for sessions.
+//!
+//! An epoch is one start of a runner. Each epoch appends to its own journal in the store. A turn is one message and the agent's work on it.
+//! A checkpoint is a copy of the session's files at one moment. A parked session has released its host, and resumes later.
 
 use std::sync::Arc;
 
@@ -8,27 +12,27 @@ use uuid::Uuid;
 use crate::host::HostState;
 use crate::id::{Epoch, HostId, ProjectName, RunnerId, RunnerName};
 use crate::identity::Actor;
-use crate::limits::bounded;
+use crate::limits::truncate_text;
 use crate::parking;
 use crate::reply::{Code, Rejected};
 use crate::runner::{RunnerRecord, RunnerSpec, RunnerState};
 use crate::state::State;
 use crate::time::Millis;
 
-/// The feature of a host whose agent keeps sessions.
+/// The feature (a word that a host's agent reports) of a host that can run sessions.
 pub const FEATURE: &str = "sessions";
-/// Followed by a name, the feature of a host that has this agent program.
+/// The prefix of the feature that says that a host has an agent program, as in `program:claude`.
 pub const PROGRAM_FEATURE: &str = "program:";
 /// Size limit for each sentence in a session's row.
 const SENTENCE_BYTES_MAX: usize = 200;
 const LEFT_OUT_MAX: usize = 8;
-/// A host that has lost its files never reports that it has finished storing.
+/// How long a session is shown as `storing` at most. A host that has lost its files would never report that it has finished.
 const STORING_MS: u64 = 10 * 60 * 1000;
 
 /// Where a session works.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 pub enum Workspace {
-    /// In the directory itself, unless a live session works there: apply makes it a worktree then.
+    /// In the launch's directory itself, or in a new git worktree if a live session already works there.
     #[default]
     Auto,
     Path,
@@ -36,20 +40,20 @@ pub enum Workspace {
     Scratch,
 }
 
-/// What makes a runner the owner of a session.
+/// The part of a launch that asks for a session.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct SessionSpec {
-    /// In a launch of new sessions, the seed of their ids.
+    /// The session to resume or, for new sessions, a seed from which their ids are derived.
     pub id: Uuid,
-    /// The session exists.
+    /// Whether the launch resumes an existing session.
     pub resumes: bool,
-    /// The name of its adapter.
+    /// The name of the adapter, the code that drives the agent program.
     pub agent: String,
     pub chat: bool,
     pub workspace: Workspace,
     /// The feature that its host must have.
     pub needs: String,
-    /// The object with the person's own settings; may be empty.
+    /// The name of the object in the store that holds the person's own settings; may be empty.
     pub home: String,
     /// The first message that this runner sends the agent; may be empty.
     pub message: String,
@@ -59,26 +63,29 @@ pub struct SessionSpec {
 /// The source that a session is copied from: another session, or a tree that a person has uploaded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Origin {
+    /// The name under which the store keeps the source; for a session, its id.
     pub scope: String,
     pub end: Point,
-    /// Only up to the end of this turn.
+    /// If set, the conversation is copied only up to the end of this turn.
     pub turn: Option<u32>,
 }
 
 /// A place in the journals of a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Point {
-    /// As the store numbers it.
+    /// The epoch whose journal it is in, as the store numbers epochs.
     pub epoch: u64,
     pub offset: u64,
 }
 
-/// S2: the point at which an epoch resumes the conversation.
+/// The resume point: where an epoch continues the conversation (rule S2 in docs/protocol.md). Whatever an earlier epoch writes after this
+/// point is kept, but is not part of the conversation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+// RENAME: ResumePoint
 pub struct Joint {
     pub epoch: Epoch,
     pub host: HostId,
-    /// None: at its beginning.
+    /// The end of the conversation so far, or `None` if the epoch begins the conversation.
     pub after: Option<Point>,
     pub at: Millis,
 }
@@ -107,42 +114,46 @@ pub struct Summary {
     pub checkpoint_turn: u32,
     pub checkpoint_bytes: u64,
     pub checkpoint_at_ms: u64,
-    /// What that checkpoint does not hold.
+    /// The files that this checkpoint leaves out.
     pub left_out: Vec<String>,
     /// The work tree on its host.
     pub tree: String,
-    /// The first of its ten ports.
+    /// The first of the ten network ports that are reserved for the session.
     pub port: u32,
     /// Why it cannot be stored at the moment.
     pub problem: String,
-    /// Something is kept apart from the conversation: late work, or the tree before a rewind.
+    /// Whether the store has data that is not part of the conversation: what a cut-off host wrote after the session had continued
+    /// elsewhere, or the files from before a rewind.
+    #[serde(rename = "apart")]
+    // RENAME: has_side_data
     pub apart: bool,
-    /// Its host has stored all that it will of this epoch.
+    /// Whether the host has finished saving this epoch.
     pub closed: bool,
     /// Somebody's terminal is attached to it.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub attached: bool,
-    /// Its program ends with its turn.
+    /// Whether the session is a task, whose program ends after one turn.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub task: bool,
 }
 
 impl Summary {
-    /// Truncated to fit a row, whatever a host sends.
-    pub(crate) fn bounded(&self) -> Self {
-        let mut cut = Self { tree: bounded(&self.tree), problem: bounded(&self.problem), ..self.clone() };
+    /// A copy that fits in a row, whatever the host has sent.
+    pub(crate) fn truncated(&self) -> Self {
+        let mut copy =
+            Self { tree: truncate_text(&self.tree), problem: truncate_text(&self.problem), ..self.clone() };
         let Self { activity, detail, own_id, title, model, last_sentence, checkpoint, left_out, .. } =
-            &mut cut;
+            &mut copy;
         left_out.truncate(LEFT_OUT_MAX);
         for text in
             [activity, detail, own_id, title, model, last_sentence, checkpoint].into_iter().chain(left_out)
         {
             text.truncate(text.floor_char_boundary(SENTENCE_BYTES_MAX));
         }
-        cut
+        copy
     }
 
-    /// Of all kinds.
+    /// The sum of input, output and cache tokens.
     #[must_use]
     pub const fn tokens(&self) -> u64 {
         self.input_tokens.saturating_add(self.output_tokens).saturating_add(self.cache_tokens)
@@ -153,7 +164,7 @@ impl Summary {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct SessionRecord {
     pub id: Uuid,
-    /// Of its last runner.
+    /// The name of its last runner.
     pub name: RunnerName,
     pub project: ProjectName,
     /// The spec of its last runner, whose row may be gone.
@@ -161,16 +172,20 @@ pub struct SessionRecord {
     pub created_by: Actor,
     /// The last runner that owned it.
     pub runner: Option<RunnerId>,
-    /// Of its newest epoch.
+    /// The resume point of its newest epoch.
+    #[serde(rename = "joint")]
+    // RENAME: resume_point
     pub joint: Option<Joint>,
     /// The host that a person requested for its next epoch.
+    #[serde(rename = "wish")]
+    // RENAME: requested_host
     pub wish: Option<HostId>,
     pub summary: Summary,
     pub created_at: Millis,
     pub active_at: Millis,
-    /// When hosts have recently died while running it.
+    /// The recent times at which a host died while running it.
     pub losses: Vec<Millis>,
-    /// S3: the row stays until the store has accepted the deletion.
+    /// Whether the session was deleted. The row stays until the store has recorded the deletion (rule S3).
     pub deleted: bool,
 }
 
@@ -191,19 +206,19 @@ pub const STATES: [&str; 12] = [
 ];
 
 impl SessionRecord {
-    /// S1: its runner, from the launch until none of that runner's processes is left.
+    /// The runner that owns the session. A runner does so from its launch until none of its processes is left (rule S1).
     #[must_use]
     pub fn owner<'a>(&self, state: &'a State) -> Option<&'a RunnerRecord> {
         state.runner(self.runner?).filter(|runner| runner.is_live() || !runner.settled)
     }
 
-    /// Where it is placed if it fits: its files are on its last host.
+    /// The host to place it on if it fits: the one that a person requested, or else its last host, which has its files.
     #[must_use]
     pub fn preferred_host(&self) -> Option<HostId> {
         self.wish.or_else(|| self.joint.map(|joint| joint.host))
     }
 
-    /// The origin that it still has to be copied from.
+    /// The origin, if the session has not been copied from it yet.
     #[must_use]
     pub fn awaited_origin(&self) -> Option<&Origin> {
         self.spec.session.as_ref()?.origin.as_ref().filter(|_| self.joint.is_none() && !self.deleted)
@@ -212,13 +227,13 @@ impl SessionRecord {
     /// Its program has ended, and a responsive host has not sent its final report yet.
     #[must_use]
     pub fn is_being_stored(&self, state: &State) -> bool {
-        let answers =
+        let is_host_ready =
             |joint: Joint| state.host(joint.host).is_some_and(|host| host.state == HostState::Ready);
         !self.summary.closed
             && !self.deleted
             && state.now().since(self.active_at) < STORING_MS
             && self.owner(state).is_none()
-            && self.joint.is_some_and(answers)
+            && self.joint.is_some_and(is_host_ready)
     }
 
     /// One word for display. The runner's state takes precedence over what the program reported.
@@ -239,8 +254,8 @@ impl SessionRecord {
         } else if owner.epoch != self.joint.map(|joint| joint.epoch) {
             "starting"
         } else {
-            let told = ["starting", "working", "waiting", "idle", "throttled", "parked", "failed"];
-            told.into_iter().find(|word| *word == self.summary.activity).unwrap_or("running")
+            let activities = ["starting", "working", "waiting", "idle", "throttled", "parked", "failed"];
+            activities.into_iter().find(|word| *word == self.summary.activity).unwrap_or("running")
         }
     }
 
@@ -251,8 +266,8 @@ impl SessionRecord {
         parked.and_then(|owner| parking::why(state, owner)).unwrap_or_else(|| self.summary.detail.clone())
     }
 
-    /// S1: refuses unless the session has no owner.
-    pub(crate) fn check_rests(&self, state: &State) -> Result<(), Rejected> {
+    /// Refuses if a runner still owns the session, since it may have only one owner (rule S1).
+    pub(crate) fn check_no_owner(&self, state: &State) -> Result<(), Rejected> {
         let Some(owner) = self.owner(state) else { return Ok(()) };
         let (name, id) = (&self.name, owner.id);
         Err(if self.shown_state(state) == "lost" {
@@ -278,7 +293,8 @@ pub fn of_runner<'a>(state: &'a State, runner: &RunnerRecord) -> Option<&'a Sess
     (session.runner == Some(runner.id) && !session.deleted).then_some(session)
 }
 
-/// By id, name (the live one, else the newest), id of one of its runners, or unique prefix of its id.
+/// Finds a session by its id, its name, the id of one of its runners, or a unique prefix of its id. Among sessions of the same name it
+/// prefers a live one, then the newest.
 ///
 /// # Errors
 /// No session matches, or several do.
@@ -294,8 +310,8 @@ pub fn resolve<'a>(state: &'a State, text: &str) -> Result<&'a SessionRecord, Re
     if let Some(session) = exact.filter(|session| !session.deleted).or_else(named) {
         return Ok(session);
     }
-    let mut begun = all().filter(|session| !text.is_empty() && session.id.to_string().starts_with(&text));
-    match (begun.next(), begun.next()) {
+    let mut matching = all().filter(|session| !text.is_empty() && session.id.to_string().starts_with(&text));
+    match (matching.next(), matching.next()) {
         (Some(only), None) => Ok(only),
         (Some(one), Some(other)) => {
             let message = format!("{text} is the beginning of sessions {} and {}", one.id, other.id);
@@ -305,14 +321,14 @@ pub fn resolve<'a>(state: &'a State, text: &str) -> Result<&'a SessionRecord, Re
     }
 }
 
-/// There is no such session.
+/// The refusal for a session that does not exist.
 #[must_use]
 pub fn not_found(text: &str) -> Rejected {
-    let message = format!("there is no session {:?}", bounded(text));
+    let message = format!("there is no session {:?}", truncate_text(text));
     Rejected::new(Code::SessionNotFound, message, "`stratavore sessions` lists them")
 }
 
-pub(crate) fn known(state: &State, id: Uuid) -> Result<&SessionRecord, Rejected> {
+pub(crate) fn known_session(state: &State, id: Uuid) -> Result<&SessionRecord, Rejected> {
     state.session(id).filter(|session| !session.deleted).ok_or_else(|| not_found(&id.to_string()))
 }
 

@@ -1,10 +1,11 @@
-//! Wall time, carried inside commands and never read here (P4).
+//! The type for wall time. This crate never reads a clock: every time comes from a log entry, so that all nodes compute the same state
+//! (rule P4 in docs/protocol.md).
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Milliseconds since the Unix epoch. Arithmetic saturates: a wrong clock must not panic apply.
+/// Milliseconds since the Unix epoch. Arithmetic saturates, so that a wrong clock cannot cause a panic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Millis(pub u64);
 

@@ -1,4 +1,5 @@
-//! Join tokens: single use, short-lived; the secret itself is never replicated.
+//! Join tokens, with which a new node, host or user registers its key. A token is short-lived and can be used once. Only the hash of its
+//! secret is replicated.
 
 use std::sync::Arc;
 
@@ -13,14 +14,14 @@ use crate::time::Millis;
 /// Lifetime of a token whose creator named none.
 pub const TTL_MS_DEFAULT: u64 = 300_000;
 
-/// Join tokens are short-lived: one that is needed next week should be created next week.
+/// The longest lifetime of a token. One that is needed later should be created later.
 pub const TTL_MS_MAX: u64 = 7 * crate::time::DAY_MS;
 
 /// What became of a token. Expiry is not stored: see [`TokenRecord::shown_state`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub enum TokenState {
     Unused,
-    /// The key that used it, and the identity that the key got.
+    /// `spki` is the hash of the key that used the token, and `identity` is what that key was registered as.
     Used {
         spki: SpkiHash,
         identity: Actor,
@@ -49,7 +50,7 @@ pub struct TokenRecord {
 }
 
 impl TokenRecord {
-    /// `unused`, `used`, `revoked` or `expired`, at state time `now`.
+    /// `unused`, `used`, `revoked` or `expired`, at cluster time `now`.
     #[must_use]
     pub fn shown_state(&self, now: Millis) -> &'static str {
         match self.state {

@@ -1,4 +1,9 @@
-//! One entry's transaction: changes to the state that either commit completely or leave no trace (P23).
+//! The transaction in which one entry is applied. Commands change rows and emit events through it, and it either commits completely or
+//! leaves no trace (rule P23 in docs/protocol.md).
+//!
+//! The event log is counted and trimmed in segments, which are runs of consecutive events. The audit chain is the event log with each event
+//! hashed together with the previous one, which makes tampering detectable. An event's hash in that chain is its link. The digest is a hash
+//! over all rows, by which nodes check that their states are equal. An epoch is one start of a runner.
 
 use std::collections::btree_map::{self, BTreeMap};
 use std::sync::Arc;
@@ -18,7 +23,7 @@ use crate::host::HostRecord;
 use crate::id::{Epoch, EventId, HostId, ProjectName};
 use crate::identity::Actor;
 use crate::inbox::QuestionRecord;
-use crate::limits::bounded;
+use crate::limits::truncate_text;
 use crate::row::{Row, RowKey};
 use crate::runner::{QueuePlace, RunnerRecord};
 use crate::session::SessionRecord;
@@ -28,32 +33,34 @@ use crate::time::Millis;
 /// Events per segment: few enough for fine-grained trimming, and enough that a full event log has few segments.
 pub(crate) const SEGMENT_EVENTS: u32 = 1024;
 
-/// Counters that run through an entry, batches included, so that no number is assigned twice.
+/// The next numbers for events and queue positions within one log entry. The commands of a batch share them, so that no number is given
+/// twice.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Counters {
     pub(crate) events: u32,
     pub(crate) places: u32,
 }
 
-/// A row as it was at the beginning, and as it is.
+/// A changed row: its content when the transaction began, and now.
 struct Touched {
     before: Option<Row>,
     now: Option<Row>,
 }
 
-/// The overlay. Reads see the writes; dropping it without [`Tx::commit`], unwinding included, undoes them.
+/// A transaction. It writes directly to the state, so reads see its writes. Dropping it without [`Tx::commit`], as a panic does, undoes
+/// them.
 pub(crate) struct Tx<'a> {
     state: &'a mut State,
     pub(crate) position: LogPosition,
-    /// The leader's clock (P4), which may be behind [`Self::now`].
+    /// The leader's timestamp on the entry (rule P4). It may be earlier than [`Self::now`], which never goes back.
     pub(crate) stamp: Millis,
     pub(crate) actor: &'a Actor,
     pub(crate) request_id: Option<Uuid>,
     command: &'a Command,
-    /// For the audit chain.
+    /// The outcome that the audit chain records: done or refused.
     pub(crate) outcome: &'static str,
-    /// At its beginning.
-    begun: Counters,
+    /// The counters when the transaction began.
+    initial_counters: Counters,
     counters: Counters,
     touched: BTreeMap<RowKey, Touched>,
     events: Vec<Arc<RecordedEvent>>,
@@ -62,7 +69,7 @@ pub(crate) struct Tx<'a> {
 }
 
 impl<'a> Tx<'a> {
-    /// Begins with the clock moved to the entry's time.
+    /// Begins a transaction, and moves the replicated clock forward to the entry's time.
     pub(crate) fn begin(
         state: &'a mut State,
         position: LogPosition,
@@ -77,7 +84,7 @@ impl<'a> Tx<'a> {
             request_id: entry.request_id,
             command: &entry.command,
             outcome: audit::DONE,
-            begun: counters,
+            initial_counters: counters,
             counters,
             touched: BTreeMap::new(),
             events: Vec::new(),
@@ -95,12 +102,13 @@ impl<'a> Tx<'a> {
         }
     }
 
-    /// Rolls everything back. A refusal of a person's request is recorded as an event; the cluster's own components are refused whenever
-    /// they lose a race, which is not worth recording.
+    /// Rolls everything back. The refusal of a person's request is then recorded as an event. Refusals for nodes and hosts are not, because
+    /// they occur routinely whenever one loses a race.
     pub(crate) fn refuse(&mut self) {
         let now = self.now();
         self.undo();
-        (self.outcome, self.counters, self.trim_events_before) = (audit::REFUSED, self.begun, None);
+        (self.outcome, self.counters, self.trim_events_before) =
+            (audit::REFUSED, self.initial_counters, None);
         self.events.clear();
         if self.is_audited() {
             self.move_clock(now);
@@ -108,7 +116,7 @@ impl<'a> Tx<'a> {
     }
 
     fn is_audited(&self) -> bool {
-        matches!(self.actor, Actor::User(_)) && audit::is_kept(self.state)
+        matches!(self.actor, Actor::User(_)) && audit::is_chain_started(self.state)
     }
 
     fn undo(&mut self) {
@@ -128,7 +136,7 @@ impl<'a> Tx<'a> {
         self.state.now()
     }
 
-    /// The epoch that this entry gives (P2, P3).
+    /// The epoch of a runner that this entry places, or of a host that it admits (rules P2, P3).
     pub(crate) fn epoch(&self) -> Epoch {
         Epoch { incarnation: self.state.incarnation(), index: self.position.index }
     }
@@ -150,7 +158,7 @@ impl<'a> Tx<'a> {
     }
 
     pub(crate) fn put_runner(&mut self, runner: RunnerRecord) {
-        // Done here, since an epoch can end in many ways.
+        // Close the open questions of an ended epoch here, because every way of ending a runner passes through this function.
         crate::inbox::close_with_epoch(self, &runner);
         self.put(runner.into());
     }
@@ -199,7 +207,7 @@ impl<'a> Tx<'a> {
         });
     }
 
-    /// The reason is the session's id. No conversation content goes into an event.
+    /// Emits an event whose reason is the session's id. The content of a conversation never goes into an event.
     pub(crate) fn session_event(&mut self, kind: EventKind, session: &SessionRecord) {
         self.push(kind, &session.id.to_string(), |event| {
             event.project = Some(session.project.clone());
@@ -209,7 +217,7 @@ impl<'a> Tx<'a> {
         });
     }
 
-    /// The reason is the question's id, followed by `detail`.
+    /// Emits an event whose reason is the question's id, followed by `detail`.
     pub(crate) fn question_event(&mut self, kind: EventKind, question: &QuestionRecord, detail: &str) {
         self.push(kind, &format!("{} {detail}", question.id), |event| {
             event.project = Some(question.project.clone());
@@ -218,7 +226,7 @@ impl<'a> Tx<'a> {
         });
     }
 
-    /// Records the last event in the audit log as a command that a standing rule issued on a person's behalf.
+    /// Records the last event as if `person` had sent `command`. This is for answers that a person's policy gives automatically.
     pub(crate) fn audit_for(&mut self, person: &Actor, command: &Command) {
         if let Some(event) = self.events.last_mut().map(Arc::make_mut) {
             event.actor = person.clone();
@@ -243,7 +251,7 @@ impl<'a> Tx<'a> {
             epoch: None,
             host: None,
             host_name: None,
-            reason: bounded(reason),
+            reason: truncate_text(reason),
             audit: None,
             link: None,
         };
@@ -252,40 +260,40 @@ impl<'a> Tx<'a> {
     }
 
     /// Trims the oldest segment from the event log.
-    pub(crate) fn cut_segment(&mut self, segment: SegmentRecord) {
-        // The successor exists or will: this entry's own events come after everything kept.
+    pub(crate) fn trim_segment(&mut self, segment: SegmentRecord) {
+        // The first id to keep. Later events always exist, at the latest those of this entry.
         let next = EventId { ordinal: segment.last.ordinal.saturating_add(1), ..segment.last };
         self.trim_events_before = self.trim_events_before.max(Some(next));
         self.remove(RowKey::Segment(segment.first));
     }
 
     /// Attaches a person's request to its first event; a request without events gets one.
-    fn note_command(&mut self) {
+    fn audit_command(&mut self) {
         if self.events.is_empty() {
             let refused = self.outcome == audit::REFUSED;
             let kind = if refused { EventKind::CommandRefused } else { EventKind::CommandApplied };
             let (command, project) = (self.command, self.command.project());
             self.push(kind, command.name(), |event| event.project = project.cloned());
         }
-        let marks_cut = self.state().is_at(crate::command::REVISED_SINCE);
-        let record = AuditRecord::of(self.command, self.outcome, marks_cut);
+        let mark_truncation = self.state().is_at(crate::command::REVISED_SINCE);
+        let record = AuditRecord::of(self.command, self.outcome, mark_truncation);
         if let Some(first) = self.events.first_mut() {
             Arc::make_mut(first).audit = Some(Box::new(record));
         }
     }
 
     /// Adds the events to the newest segment and, if the cluster keeps one, to the audit chain.
-    fn count_events(&mut self) {
-        let chained = audit::is_kept(self.state);
+    fn append_events(&mut self) {
+        let chained = audit::is_chain_started(self.state);
         if self.is_audited() {
-            self.note_command();
+            self.audit_command();
         }
         for at in 0..self.events.len() {
             let newest = self.state.segments().next_back().copied();
             // No other reference exists yet, so nothing is copied.
             let event = Arc::make_mut(&mut self.events[at]);
             if chained && event.reason.contains('\0') {
-                // Postgres cannot store this character, and its row must give the same link.
+                // Postgres cannot store NUL, and the event must hash to the same link when it is read back from there.
                 event.reason = event.reason.replace('\0', "\u{fffd}");
             }
             let encoded = canonical::bytes(event);
@@ -314,14 +322,15 @@ impl<'a> Tx<'a> {
             self.put(Row::Segment(segment));
         }
         let bound = self.state.history().map_or(EVENT_BYTES_MAX, |history| history.bytes_max);
-        self.cut_events_to(bound);
+        self.trim_events_to(bound);
     }
 
-    /// P26: over the limit, the oldest segments are dropped even without a trim, except those not yet exported.
-    fn cut_events_to(&mut self, bytes: u64) {
+    /// Drops the oldest segments while the event log is larger than `bytes`, without waiting for a `Trim` command. Segments that are not
+    /// exported yet stay (rule P26).
+    fn trim_events_to(&mut self, bytes: u64) {
         while self.state.event_totals().bytes > bytes {
-            let Some(oldest) = self.state.next_to_cut() else { return };
-            self.cut_segment(oldest);
+            let Some(oldest) = self.state.next_segment_to_trim() else { return };
+            self.trim_segment(oldest);
         }
     }
 
@@ -331,13 +340,13 @@ impl<'a> Tx<'a> {
         changes: &mut Changes,
         counters: &mut Counters,
     ) -> Vec<Arc<RecordedEvent>> {
-        self.count_events();
+        self.append_events();
         self.committed = true;
         for (key, Touched { before, now }) in std::mem::take(&mut self.touched) {
             if before == now {
                 continue;
             }
-            self.state.digest_moved(&key, before, now.as_ref());
+            self.state.record_digest_change(&key, before, now.as_ref());
             changes.record_row(key, now);
         }
         let events = std::mem::take(&mut self.events);
@@ -349,8 +358,8 @@ impl<'a> Tx<'a> {
         events
     }
 
-    /// Names of hosts for messages; the id when the host is gone.
-    pub(crate) fn host_called(&self, id: HostId) -> String {
+    /// A host's name for messages, or its id if the host's row is gone.
+    pub(crate) fn host_name_or_id(&self, id: HostId) -> String {
         self.state.host(id).map_or_else(|| id.to_string(), |host| host.name.to_string())
     }
 }
@@ -381,7 +390,7 @@ mod tests {
         let entry = Stamped { time: entry.at, entry: &entry };
         let at = LogPosition { index: lab.index + 1, term: lab.term };
         let mut tx = Tx::begin(&mut lab.state, at, entry, Counters::default());
-        tx.cut_events_to(bound);
+        tx.trim_events_to(bound);
         tx.commit(&mut lab.changes, &mut Counters::default());
         assert!(lab.state.event_totals().bytes <= bound);
         let line = lab.changes.trim_events_before().unwrap();
@@ -390,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn dropping_undoes_and_committing_notes_only_what_differs() {
+    fn dropping_rolls_back_and_committing_records_only_changed_rows() {
         let mut lab = Lab::new();
         lab.create_project("web", 5).unwrap();
         let before = lab.state.clone();

@@ -1,3 +1,5 @@
+//! Tests of the checks and guarantees that all entries share. `Lab` is an in-memory cluster to which a test applies commands.
+
 use super::*;
 use crate::RunnerId;
 use crate::command::{Kill, Launch, Selector, SetQuota};
@@ -21,7 +23,7 @@ fn panicking(
     counters: &mut Counters,
 ) -> Outcome {
     let mut tx = Tx::begin(state, at, stamped, *counters);
-    // Half of a command's work, touching every index, and then the bug.
+    // Do a part of a command's work, which touches every index, and then panic.
     let kill = Kill { selector: Selector::All, force: true };
     assert!(Command::Kill(kill).apply(&mut tx).is_ok());
     quota("web", 99).apply(&mut tx).ok();
@@ -44,7 +46,7 @@ fn p23_a_panic_leaves_nothing_but_the_alarm() {
     let outcome = guarded(&mut lab.state, &mut changes, at, entry, &mut counters, panicking);
     assert_eq!(outcome.reply.rejected().unwrap().code, Code::InternalError);
     assert!(matches!(&outcome.events[..], [event] if event.kind == EventKind::SystemAlert));
-    // Nothing but the clock and the count of that one event differs.
+    // The only changes are the clock and the segment (the row that counts events) with the alert.
     let touched: Vec<_> = changes.rows().map(|change| change.table).collect();
     assert_eq!(touched, [crate::Table::Clock, crate::Table::Segment]);
     let mut tx = Tx::begin(&mut expected, at, entry, Counters::default());
@@ -87,7 +89,7 @@ fn p25_a_retry_gets_the_first_answer_though_its_ids_differ() {
     other.no_queue = true;
     let refused = lab.apply(admin(), Some(request), Command::Launch(other)).reply;
     assert_eq!(refused.rejected().unwrap().code, Code::RequestIdConflict);
-    // Another person's request of the same id is another request.
+    // The same id from another person is a different request.
     let token = lab.token(crate::Role::User);
     lab.join_user(token, "bob").unwrap();
     let launch = Command::Launch(lab.launch_command("web", 1));
@@ -96,7 +98,7 @@ fn p25_a_retry_gets_the_first_answer_though_its_ids_differ() {
 }
 
 #[test]
-fn p25_a_big_launch_is_answered_again_from_the_runners_themselves() {
+fn p25_a_retry_of_a_large_launch_gets_its_ids_from_the_runner_rows() {
     let mut lab = Lab::new();
     lab.create_project("web", 500).unwrap();
     let request = Uuid::from_u128(4 << 76 | 2 << 62 | 12345);
@@ -106,7 +108,7 @@ fn p25_a_big_launch_is_answered_again_from_the_runners_themselves() {
     assert_eq!(lab.apply(admin(), Some(request), Command::Launch(retry)).reply, first);
     let Reply::Launched { runners, .. } = first else { panic!("{first:?}") };
     assert_eq!(runners.len(), 100);
-    // Later kills of some of them do not take them out of the answer.
+    // The reply to a retry still names runners that were killed since.
     lab.kill(&runners[..3], false).unwrap();
     let retry: Launch = lab.launch_command("web", 100);
     let again = lab.apply(admin(), Some(request), Command::Launch(retry)).reply;
@@ -146,13 +148,13 @@ fn p25_a_dedup_row_is_small() {
         lab.apply(admin(), Some(request), launch);
         let stored = lab.state.dedup(&admin(), request).unwrap().reply.clone();
         let StoredReply::Launched { runners, .. } = stored else { panic!("{stored:?}") };
-        // As text, the longest form that anyone stores them in.
+        // Measure the ids as text, which is their longest stored form.
         assert!(runners.len() * (RunnerId::LENGTH + 2) <= 256);
     }
 }
 
 #[test]
-fn a_batch_answers_each_and_numbers_events_through() {
+fn a_batch_replies_to_each_entry_and_numbers_events_consecutively() {
     let mut lab = Lab::new();
     let good = CreateProjects::named("web", &lab);
     let twice = good.clone();
@@ -187,8 +189,8 @@ impl CreateProjects {
 #[test]
 fn p18_strangers_and_removed_identities_may_nothing() {
     let mut lab = Lab::new();
-    let stranger = Actor::User("mallory".parse().unwrap());
-    let refused = lab.apply(stranger, None, quota("web", 1)).reply;
+    let unknown_user = Actor::User("mallory".parse().unwrap());
+    let refused = lab.apply(unknown_user, None, quota("web", 1)).reply;
     assert_eq!(refused.rejected().unwrap().code, Code::IdentityRemoved);
     let host = lab.host("a", 1);
     assert_eq!(lab.as_host(host, quota("web", 1)).unwrap_err().code, Code::NotAllowed);
@@ -196,7 +198,7 @@ fn p18_strangers_and_removed_identities_may_nothing() {
 }
 
 #[test]
-fn the_changes_written_are_the_state() {
+fn the_recorded_changes_rebuild_the_state() {
     let mut lab = Lab::new();
     let host = lab.host("a", 4);
     lab.create_project("web", 2).unwrap();
@@ -206,8 +208,8 @@ fn the_changes_written_are_the_state() {
     assert_eq!(State::from_rows(written(&lab.changes)), lab.state);
 }
 
-/// One part of a batch, stamped by a clock that is `ahead_ms` ahead of the one that stamps the batch.
-fn batch_with_wrong_part(lab: &mut Lab, ahead_ms: u64) {
+/// Applies a batch whose only entry has a timestamp `ahead_ms` later than that of the batch.
+fn apply_batch_with_entry_ahead(lab: &mut Lab, ahead_ms: u64) {
     let part = Entry { at: lab.now.plus(ahead_ms), ..entry(lab, quota("web", 7)) };
     let batch = Entry { actor: Actor::System, ..entry(lab, Command::Batch(vec![part])) };
     let Reply::Batch(replies) = lab.apply_entry(&batch).reply else { panic!("no batch") };
@@ -219,21 +221,21 @@ fn p4_the_stamp_of_the_whole_counts_for_every_part() {
     let mut lab = Lab::new();
     lab.create_project("web", 1).unwrap();
     lab.pass(1000);
-    batch_with_wrong_part(&mut lab, 3 * DAY_MS);
+    apply_batch_with_entry_ahead(&mut lab, 3 * DAY_MS);
     assert_eq!(lab.state.now(), lab.now);
     assert!(lab.changes.events().iter().all(|event| event.at <= lab.now));
 }
 
 #[test]
-fn p22_before_version_6_a_part_brings_its_own_time() {
+fn p22_before_version_6_an_entry_in_a_batch_uses_its_own_timestamp() {
     let mut lab = crate::lab::founded_at(5);
     lab.create_project("web", 1).unwrap();
-    batch_with_wrong_part(&mut lab, 3 * DAY_MS);
+    apply_batch_with_entry_ahead(&mut lab, 3 * DAY_MS);
     assert_eq!(lab.state.now(), lab.now.plus(3 * DAY_MS));
 }
 
 #[test]
-fn p25_a_refusal_for_its_time_says_what_time_it_is_and_whose_clock_to_look_at() {
+fn p25_a_refusal_for_clock_skew_gives_cluster_time_and_advice() {
     let mut lab = Lab::new();
     lab.create_project("web", 5).unwrap();
     let (late, now) = (lab.v7(3 * DAY_MS), lab.state.now());

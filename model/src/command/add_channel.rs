@@ -1,11 +1,12 @@
-//! `stratavore notify add`.
+//! The replicated command `AddChannel`, behind `stratavore notify add`. A channel is one person's way of being notified, such as a webhook
+//! or an e-mail address.
 
 use crate::audit::Arguments;
 use crate::channel::{
     CHANNELS_MAX, CHANNELS_PER_PERSON_MAX, ChannelRecord, Cursor, Destination, Preferences, Progress,
 };
 use crate::cluster::SecretBytes;
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
 use crate::id::{EventId, UserName};
 use crate::identity::Actor;
 use crate::query::known_project;
@@ -17,32 +18,33 @@ use crate::tx::Tx;
 /// Creates a channel for the caller, which receives events from now on. The API has checked formats and lengths.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AddChannel {
-    /// The same for each attempt of one request.
+    /// The new channel's id, which is the same in every retry of the request.
     pub id: String,
     pub name: String,
     pub destination: Destination,
     pub preferences: Preferences,
     pub secret_key: SecretBytes,
-    /// An existing channel of that name keeps its id and its undelivered events: that is how a refused key is fixed.
+    /// Whether to replace a channel of the same name. It then keeps its id and its undelivered events, so that a user can correct a wrong
+    /// credential without losing messages.
     pub replace: bool,
 }
 
-impl Body for AddChannel {
+impl CommandHandler for AddChannel {
     const NAME: &'static str = "add_channel";
-    const WHO: Who = Who::People;
-    const SINCE: u32 = REVISED_SINCE;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
 
-    /// Without secrets: an export shows this hash, and short ones can be guessed.
+    /// The hash leaves out the secrets, because `cluster export` shows it and a short secret could be guessed from it.
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(&(&self.name, &self.destination.shown, &self.preferences, self.replace))
     }
 
-    fn tell(&self, audit: &mut Arguments) {
-        audit.words("name", [&self.name]);
+    fn audit_arguments(&self, audit: &mut Arguments) {
+        audit.add_quoted("name", [&self.name]);
         audit.add("service", self.destination.service.as_str());
-        audit.words("to", [&self.destination.shown]);
+        audit.add_quoted("to", [&self.destination.shown]);
         audit.add("text", self.preferences.text.as_str());
-        audit.words("events", &self.preferences.events);
+        audit.add_quoted("events", &self.preferences.events);
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
@@ -72,7 +74,7 @@ impl Body for AddChannel {
                 return Err(Rejected::new(Code::NameTaken, message, next));
             }
             None => {
-                self.check_room(tx.state(), owner)?;
+                self.check_can_add(tx.state(), owner)?;
                 let epoch = tx.epoch();
                 let event = EventId { incarnation: epoch.incarnation, index: epoch.index, ordinal: u32::MAX };
                 let done = Cursor { event, reminded: Millis(0) };
@@ -89,7 +91,7 @@ impl Body for AddChannel {
 }
 
 impl AddChannel {
-    fn check_room(&self, state: &State, owner: &UserName) -> Result<(), Rejected> {
+    fn check_can_add(&self, state: &State, owner: &UserName) -> Result<(), Rejected> {
         if state.channel(&self.id).is_some() {
             return Err(Rejected::new(Code::IdTaken, "a channel has that id", "use a new request id"));
         }
@@ -117,7 +119,7 @@ mod tests {
     use crate::time::DAY_MS;
 
     #[test]
-    fn trims_spare_what_a_channel_lacks_for_three_days() {
+    fn trimming_keeps_undelivered_events_for_three_days() {
         let (mut lab, empty) = (Lab::new(), || SecretBytes::new(Vec::new()));
         let add = AddChannel {
             id: "c".into(),

@@ -1,9 +1,10 @@
-//! `stratavore inbox policy add`.
+//! The replicated command `AddPolicy`, behind `stratavore inbox policy add`. A policy automatically allows or denies an agent program's
+//! requests to use a tool.
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, CommandResult, Growth, REVISED_SINCE, Success, Who, hash};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::id::ProjectName;
 use crate::inbox::{ALLOW, DENY, POLICIES_MAX, PolicyRecord};
@@ -14,10 +15,10 @@ use crate::tx::Tx;
 const TOOL_BYTES_MAX: usize = 200;
 const PATTERN_BYTES_MAX: usize = 512;
 
-/// The policy answers questions that are asked from now on.
+/// Adds a policy. It applies only to requests that are made from now on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct AddPolicy {
-    /// The same for each attempt of one request.
+    /// The new policy's id, which is the same in every retry of the request.
     pub id: String,
     pub project: Option<ProjectName>,
     pub tool: String,
@@ -25,11 +26,11 @@ pub struct AddPolicy {
     pub allows: bool,
 }
 
-impl Body for AddPolicy {
+impl CommandHandler for AddPolicy {
     const NAME: &'static str = "add_policy";
-    const WHO: Who = Who::People;
-    const SINCE: u32 = REVISED_SINCE;
-    const GROWTH: Growth = Growth::Optional;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
@@ -39,11 +40,11 @@ impl Body for AddPolicy {
         self.project.as_ref()
     }
 
-    fn tell(&self, audit: &mut Arguments) {
-        audit.words("policy", [&self.id]);
+    fn audit_arguments(&self, audit: &mut Arguments) {
+        audit.add_quoted("policy", [&self.id]);
         audit.add("choice", if self.allows { ALLOW } else { DENY });
-        audit.words("tool", [&self.tool]);
-        audit.words("pattern", Some(&self.pattern).filter(|pattern| !pattern.is_empty()));
+        audit.add_quoted("tool", [&self.tool]);
+        audit.add_quoted("pattern", Some(&self.pattern).filter(|pattern| !pattern.is_empty()));
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {

@@ -1,4 +1,5 @@
-//! A browser opens the link of `stratavore ui --phone`.
+//! The replicated command `AdmitDevice`, which a node proposes when a browser opens the one-time link from `stratavore ui --phone`. The
+//! admitted browser is called a device. Links and devices are bearers: secrets that are registered like keys, under a hash.
 
 use std::sync::Arc;
 
@@ -6,7 +7,7 @@ use serde::Serialize;
 
 use crate::audit::Arguments;
 use crate::bearer::{Bearer, BearerKind, DEVICE_MS, id_of};
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::identity::{KeyRecord, SpkiHash};
 use crate::reply::{Code, Rejected};
@@ -20,16 +21,16 @@ pub struct AdmitDevice {
     pub key: SpkiHash,
 }
 
-impl Body for AdmitDevice {
+impl CommandHandler for AdmitDevice {
     const NAME: &'static str = "admit_device";
-    const WHO: Who = Who::People;
-    const SINCE: u32 = REVISED_SINCE;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
     }
 
-    fn tell(&self, audit: &mut Arguments) {
+    fn audit_arguments(&self, audit: &mut Arguments) {
         audit.add("link", id_of(&self.link));
         audit.add("device", id_of(&self.key));
     }

@@ -1,10 +1,11 @@
-//! `stratavore runners adopt`: gives a project and a name to a runner that a host had and the cluster did not know (P14).
+//! The replicated command `AdoptRunner`, behind `stratavore runners adopt`. It gives a project and a name to an orphan: a runner that a
+//! host reported but the cluster did not know, for example after a restore from a backup (rule P14 in docs/protocol.md).
 
 use serde::Serialize;
 
 use super::host_connect::ORPHANED;
 use crate::audit::Arguments;
-use crate::command::{Body, CommandResult, Growth, Success, Who, hash};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, hash};
 use crate::dedup::StoredReply;
 use crate::event::EventKind;
 use crate::id::{ProjectName, RunnerName};
@@ -19,14 +20,14 @@ pub struct AdoptRunner {
     /// Id, unique id prefix or name.
     pub runner: String,
     pub project: ProjectName,
-    /// None = it keeps the name that it was listed under.
+    /// The new name. With `None` the runner keeps its generated one.
     pub name: Option<RunnerName>,
 }
 
-impl Body for AdoptRunner {
+impl CommandHandler for AdoptRunner {
     const NAME: &'static str = "adopt_runner";
-    const WHO: Who = Who::People;
-    const GROWTH: Growth = Growth::Optional;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
+    const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
@@ -36,8 +37,8 @@ impl Body for AdoptRunner {
         Some(&self.project)
     }
 
-    fn tell(&self, audit: &mut Arguments) {
-        audit.words("runner", [&self.runner]);
+    fn audit_arguments(&self, audit: &mut Arguments) {
+        audit.add_quoted("runner", [&self.runner]);
         audit.add("project", &self.project);
         self.name.iter().for_each(|name| audit.add("name", name));
     }
@@ -46,7 +47,7 @@ impl Body for AdoptRunner {
         let runner = resolve_runner(tx.state(), &self.runner)?.clone();
         let id = runner.id;
         check_orphan(&runner)?;
-        self.check_room(tx)?;
+        self.check_quota(tx)?;
         let name = self.name.clone().unwrap_or_else(|| runner.name.clone());
         if let Some(other) = tx.state().live_runner_named(&name).filter(|other| other.id != id) {
             let message = format!("a live runner ({}) is called {name}", other.id);
@@ -60,7 +61,7 @@ impl Body for AdoptRunner {
 }
 
 impl AdoptRunner {
-    fn check_room(&self, tx: &Tx<'_>) -> Result<(), Rejected> {
+    fn check_quota(&self, tx: &Tx<'_>) -> Result<(), Rejected> {
         let max = known_project(tx.state(), &self.project)?.max_runners;
         let admitted = tx.state().admitted(&self.project);
         if admitted < max {
@@ -100,34 +101,34 @@ mod tests {
     fn orphan(lab: &mut Lab) -> RunnerId {
         let host = lab.host("a", 4);
         lab.create_project("web", 1).unwrap();
-        let stranger = lab.fresh_runner_id();
+        let unknown_runner = lab.fresh_runner_id();
         let epoch = Epoch { incarnation: 1, index: 900 };
-        lab.connect(host, "boot-a", 2, vec![lab.observed(stranger, epoch, 3, RunnerState::Running)]);
-        stranger
+        lab.connect(host, "boot-a", 2, vec![lab.observed(unknown_runner, epoch, 3, RunnerState::Running)]);
+        unknown_runner
     }
 
     #[test]
     fn p14_an_orphan_gets_a_project_and_a_name_and_runs_on() {
         let mut lab = Lab::new();
-        let stranger = orphan(&mut lab);
-        let before = lab.state.runner(stranger).unwrap().clone();
-        adopt(&mut lab, stranger, Some("found")).unwrap();
-        let after = lab.state.runner(stranger).unwrap().clone();
+        let unknown_runner = orphan(&mut lab);
+        let before = lab.state.runner(unknown_runner).unwrap().clone();
+        adopt(&mut lab, unknown_runner, Some("found")).unwrap();
+        let after = lab.state.runner(unknown_runner).unwrap().clone();
         assert_eq!((after.project.as_str(), after.name.as_str()), ("web", "found"));
         assert_eq!((after.epoch, after.state, after.host), (before.epoch, before.state, before.host));
         assert_eq!(lab.events_of(EventKind::RunnerAdopted), 1);
-        assert_eq!(adopt(&mut lab, stranger, None).unwrap_err().code, Code::BadArgument);
+        assert_eq!(adopt(&mut lab, unknown_runner, None).unwrap_err().code, Code::BadArgument);
     }
 
     #[test]
     fn names_and_quotas_hold_for_orphans_too() {
         let mut lab = Lab::new();
-        let stranger = orphan(&mut lab);
+        let unknown_runner = orphan(&mut lab);
         let mine = lab.launch("web", 1)[0];
         let name = lab.state.runner(mine).unwrap().name.to_string();
-        assert_eq!(adopt(&mut lab, stranger, None).unwrap_err().code, Code::QuotaReached);
+        assert_eq!(adopt(&mut lab, unknown_runner, None).unwrap_err().code, Code::QuotaReached);
         lab.set_quota("web", 2).unwrap();
-        assert_eq!(adopt(&mut lab, stranger, Some(&name)).unwrap_err().code, Code::NameTaken);
-        adopt(&mut lab, stranger, None).unwrap();
+        assert_eq!(adopt(&mut lab, unknown_runner, Some(&name)).unwrap_err().code, Code::NameTaken);
+        adopt(&mut lab, unknown_runner, None).unwrap();
     }
 }

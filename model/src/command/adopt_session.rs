@@ -1,37 +1,39 @@
-//! Creates a row for a session that only the store knows: imported, resting for long, or newer than a backup (S3).
+//! The replicated command `AdoptSession` creates the row for a session that exists only in the store, where the nodes keep conversations
+//! and files (rule S3 in docs/protocol.md). Such a session was imported, has been unused for long, or is newer than a restored backup. An
+//! epoch is one start of a runner.
 
 use crate::audit::Arguments;
-use crate::command::{Body, CommandResult, Growth, REVISED_SINCE, Success, Who};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
 use crate::event::EventKind;
 use crate::limits::check_spec;
 use crate::reply::Reply;
 use crate::session::SessionRecord;
 use crate::tx::Tx;
 
-/// Changes nothing where the row knows that epoch, or a later one.
+/// Creates or updates the row. It changes nothing if the row already has the same epoch or a later one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdoptSession {
-    /// As a node has read it from the store.
+    /// The session as a node has read it from the store.
     pub session: SessionRecord,
 }
 
-impl Body for AdoptSession {
+impl CommandHandler for AdoptSession {
     const NAME: &'static str = "adopt_session";
-    const WHO: Who = Who::People;
-    const SINCE: u32 = REVISED_SINCE;
-    const GROWTH: Growth = Growth::Optional;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
-    fn tell(&self, audit: &mut Arguments) {
+    fn audit_arguments(&self, audit: &mut Arguments) {
         audit.add("session", self.session.id);
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         check_spec(tx.state(), &self.session.spec)?;
-        let found = SessionRecord { summary: self.session.summary.bounded(), ..self.session.clone() };
+        let found = SessionRecord { summary: self.session.summary.truncated(), ..self.session.clone() };
         let epoch = |session: &SessionRecord| session.joint.map(|joint| joint.epoch);
         let session = match tx.state().session(found.id) {
             None => SessionRecord { active_at: tx.now(), ..found },
-            // The row is from a backup. S1: if it has an owner, keep that owner.
+            // The row is outdated because it comes from a backup. If a runner currently runs the session, keep that runner (rule S1).
             Some(row) if !row.deleted && epoch(row) < epoch(&found) => {
                 let runner = row.owner(tx.state()).map(|owner| owner.id).or(found.runner);
                 SessionRecord { runner, joint: found.joint, summary: found.summary, ..row.clone() }

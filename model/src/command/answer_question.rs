@@ -1,44 +1,47 @@
-//! `stratavore inbox answer`, and every other way to answer but the terminal.
+//! The replicated command `AnswerQuestion`, behind `stratavore inbox answer` and every other way of answering except the session's own
+//! terminal. A question is an agent program's request for a permission, a choice or the approval of a plan.
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::inbox::{
-    ALLOW, ALWAYS, Answer, Asked, DENY, OPTIONS, QUESTION_BYTES_MAX, TERMINAL, cut, not_found,
+    ALLOW, ALWAYS, Answer, Asked, DENY, OPTIONS, QUESTION_BYTES_MAX, TERMINAL, not_found, truncate_to,
 };
 use crate::reply::{Code, Rejected, Reply};
 use crate::tx::Tx;
 
-const WAYS: [&str; 6] = ["api", "cli", "web", "message", "mcp", "acp"];
+const ANSWER_SOURCES: [&str; 6] = ["api", "cli", "web", "message", "mcp", "acp"];
 
-/// The first answer wins (S7).
+/// Answers a question. Only the first answer counts (rule S7 in docs/protocol.md).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct AnswerQuestion {
     pub id: String,
     /// One of the question's choices in any letter case, or its number from 1; may be empty with a text.
     pub choice: String,
     pub text: String,
+    /// How the answer arrived: one of [`ANSWER_SOURCES`].
     pub through: String,
 }
 
-impl Body for AnswerQuestion {
+impl CommandHandler for AnswerQuestion {
     const NAME: &'static str = "answer_question";
-    const WHO: Who = Who::People;
-    const SINCE: u32 = REVISED_SINCE;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
     }
 
-    /// Viewers read the audit log, so labels of options and free text stay out of it.
-    fn tell(&self, audit: &mut Arguments) {
-        audit.words("question", [&self.id]);
+    /// Users with the lowest role can read the audit log, so the labels of options and free text are left out.
+    fn audit_arguments(&self, audit: &mut Arguments) {
+        audit.add_quoted("question", [&self.id]);
         let choice = self.choice.to_lowercase();
-        let is_neutral = [ALLOW, DENY, ALWAYS].contains(&choice.as_str()) || choice.parse::<u8>().is_ok();
-        audit.words("choice", is_neutral.then_some(&choice));
-        audit.words("through", [&self.through]);
+        let reveals_nothing =
+            [ALLOW, DENY, ALWAYS].contains(&choice.as_str()) || choice.parse::<u8>().is_ok();
+        audit.add_quoted("choice", reveals_nothing.then_some(&choice));
+        audit.add_quoted("through", [&self.through]);
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
@@ -55,8 +58,8 @@ impl Body for AnswerQuestion {
             let next = format!("stratavore attach {}", question.session_name);
             return Err(Rejected::bad_argument("question", message, next));
         }
-        if !WAYS.contains(&self.through.as_str()) {
-            let next = format!("use one of {}", WAYS.join(", "));
+        if !ANSWER_SOURCES.contains(&self.through.as_str()) {
+            let next = format!("use one of {}", ANSWER_SOURCES.join(", "));
             return Err(Rejected::bad_argument("through", "that is no way to answer", next));
         }
         let choice = self.choice_among(&question.asked)?;
@@ -93,7 +96,7 @@ impl AnswerQuestion {
             .or_else(|| choices.get(wanted.parse::<usize>().ok()?.checked_sub(1)?))
             .filter(|_| !wanted.is_empty());
         let Some(choice) = found else {
-            let message = format!("{:?} is no answer to question {}", cut(&self.choice, 80), self.id);
+            let message = format!("{:?} is no answer to question {}", truncate_to(&self.choice, 80), self.id);
             let next = format!("give a text, or one of: {}", choices.join(", "));
             return Err(Rejected::bad_argument("choice", message, next));
         };

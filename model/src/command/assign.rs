@@ -1,13 +1,14 @@
-//! The `Assign` command: places runners on the hosts that the planner chose, after checking each placement again against the newest
-//! state. Rule numbers (P2, P30) refer to docs/protocol.md.
+//! The replicated command `Assign` places runners on the hosts that the scheduler chose, after checking each placement again against the
+//! newest state.
 //!
-//! A project may have only so many runners at once. A runner that counts towards that limit is `admitted`, and is said to hold a *quota
-//! place*; the others wait for one. `REVISED_SINCE` is cluster version 6: what depends on it stays off in older clusters, so that nodes
-//! of both releases apply entries identically.
+//! An epoch is one start of a runner. A project may have only so many runners at once; a runner that counts towards that limit is
+//! `admitted` and holds a quota place. A parked session has released its host, and resumes later. Cluster version 6 fixed bugs of the first
+//! release; until an operator raises a cluster to that version, the old behaviour stays, so that old and new nodes apply entries
+//! identically.
 
 use std::collections::BTreeMap;
 
-use crate::command::{Body, CommandResult, Growth, REVISED_SINCE, Success, Who};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
 use crate::event::EventKind;
 use crate::fit::{Need, fits_nowhere, misfit};
 use crate::id::{Epoch, HostId, ProjectName, RunnerId};
@@ -32,16 +33,16 @@ pub struct Placement {
     pub host: HostId,
 }
 
-/// Places runners; the log index becomes their epoch (P2).
+/// Places runners; the log index becomes their epoch (rule P2 in docs/protocol.md).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Assign {
     pub placements: Vec<Placement>,
 }
 
-impl Body for Assign {
+impl CommandHandler for Assign {
     const NAME: &'static str = "assign";
-    const WHO: Who = Who::Cluster;
-    const GROWTH: Growth = Growth::Optional;
+    const ALLOWED_SENDERS: Senders = Senders::System;
+    const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         if self.placements.len() > PLACEMENTS_MAX {
@@ -77,8 +78,8 @@ fn whole_batch_fits(state: &State, first: &RunnerRecord, placements: &[Placement
     if Usage::of(state).excess(&first.project, &first.spec, state.batch_of(first).count()).is_some() {
         return false;
     }
-    // `shared_room`: how many more such runners the cluster-wide resources, which belong to no single host, allow.
-    state.batch_of(first).count() <= state.shared_room(need.constraints)
+    // `shared_capacity`: how many more such runners the cluster-wide resources, which belong to no single host, allow.
+    state.batch_of(first).count() <= state.shared_capacity(need.constraints)
         && state.batch_of(first).all(|runner| {
             let placement =
                 placements.next().filter(|placement| placement.runner == runner.id && runner.admitted);
@@ -118,7 +119,7 @@ fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
         true => None,
         false => Some(lender(state, &runner.project).ok_or(QUOTA_REACHED)?),
     };
-    // P2: the runner became pending in this same log entry, so no plan can have seen that yet. Placing it now could also reuse the
+    // The runner became pending in this same log entry, so no plan can have seen that yet (rule P2). Placing it now could also reuse the
     // epoch of its previous start, since an epoch is the entry's index.
     if runner.queued.index == tx.position.index {
         return Err("it became pending in this entry".into());
@@ -129,7 +130,7 @@ fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
     if parking::waits_for_budget(state, runner) {
         return Err("it is parked for a budget".into());
     }
-    // P30: after a restore, the runner may still be running on a host that has not yet sent its list of runners.
+    // After a restore, the runner may still be running on a host that has not yet sent its list of runners (rule P30).
     if state.may_live_unlisted(runner) {
         return Err("hosts that may have it have not reported since the recovery".into());
     }
@@ -139,7 +140,7 @@ fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
     if let Some(misfit) = misfit(host, &state.host_load(host.id), &Need::of(runner)) {
         return Err(misfit.as_str().into());
     }
-    if state.shared_room(Need::of(runner).constraints) == 0 {
+    if state.shared_capacity(Need::of(runner).constraints) == 0 {
         return Err("a shared resource is used up".into());
     }
     let epoch = tx.epoch();
@@ -196,7 +197,7 @@ mod tests {
     use crate::lab::Lab;
 
     #[test]
-    fn the_entry_is_the_epoch_and_a_runner_is_placed_once() {
+    fn the_epoch_is_the_log_index_and_a_runner_is_placed_once() {
         let mut lab = Lab::new();
         let host = lab.host("a", 4);
         lab.create_project("web", 5).unwrap();
@@ -244,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn p9_nor_above_the_longest() {
+    fn p9_a_hold_is_never_above_the_maximum() {
         let Command::InitCluster(mut init) = crate::lab::init() else { panic!("not the first command") };
         init.lease.hold_ms = 2 * init.lease.hold_max_ms;
         let longest = init.lease.hold_max_ms;
@@ -283,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn every_predicate_is_asked_again() {
+    fn every_placement_check_is_repeated_on_apply() {
         let mut lab = Lab::new();
         let full = lab.host("full", 1);
         let away = lab.join_host("away", 4);
@@ -299,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_host_would_take_lends_its_quota_place() {
+    fn a_runner_that_fits_no_host_lends_its_quota_place() {
         for (version, lent) in [(5, false), (REVISED_SINCE, true)] {
             let mut lab = crate::lab::founded_at(version);
             let host = lab.host("a", 4);

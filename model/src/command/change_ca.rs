@@ -1,39 +1,41 @@
-//! Rotates the cluster's CA (P18): a removed node keeps the current CA's key, and could issue any certificate.
+//! The replicated command `ChangeCa` replaces the cluster's certificate authority (rule P18 in docs/protocol.md). That is needed after a
+//! node is removed, because the node still knows the CA's key and could issue any certificate.
 
 use std::sync::Arc;
 
-use super::raise_incarnation::void_unused_tokens;
+use super::raise_incarnation::revoke_unused_tokens;
 use crate::cluster::{ClusterRecord, FormerCa, SecretBytes};
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
 use crate::event::EventKind;
 use crate::reply::{Rejected, Reply};
 use crate::row::Row;
 use crate::tx::Tx;
 
-/// Limit on former CAs that still certify nodes, for peers that have been offline since. The first CA always stays, since programs of
-/// the first release know no other; over the limit, the oldest of the rest is dropped.
+/// How many former CAs are kept to certify nodes towards peers that were offline during a change. Over the limit the second oldest is
+/// dropped: the first CA always stays, because programs of the first release know no other.
 pub const FORMER_CAS_MAX: usize = 16;
 
-/// Proposed by the leader once nothing more is sent to the removed node, so that it never sees this key. Unused tokens are revoked: they
-/// pin the previous CA, so that node could deceive a joiner and obtain the secret.
+/// The leader proposes this once it no longer replicates to the removed node, so that the node never sees the new key. Unused join tokens
+/// are revoked: they pin the previous CA, so the removed node could pose as the cluster and obtain a token's secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeCa {
-    /// [`ClusterRecord::ca_lost_at`] as the leader saw it: a node that was removed later may still be a member.
+    /// [`ClusterRecord::ca_lost_at`] as the leader saw it. If it has changed, another node was removed meanwhile and may still receive the
+    /// log, so the command is refused.
     pub lost_at: u64,
     pub ca_cert_der: Vec<u8>,
     pub ca_key_der: SecretBytes,
 }
 
-impl Body for ChangeCa {
+impl CommandHandler for ChangeCa {
     const NAME: &'static str = "change_ca";
-    const WHO: Who = Who::Cluster;
-    const SINCE: u32 = REVISED_SINCE;
+    const ALLOWED_SENDERS: Senders = Senders::System;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
     const NEEDS_TERM: bool = true;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let answers =
+        let is_same_removal =
             |cluster: &&ClusterRecord| cluster.ca_lost_at != 0 && cluster.ca_lost_at == self.lost_at;
-        let Some(cluster) = tx.state().cluster().filter(answers).cloned() else {
+        let Some(cluster) = tx.state().cluster().filter(is_same_removal).cloned() else {
             let message = "no node was removed since the cluster has its CA, or another one meanwhile";
             return Err(Rejected::bad_argument("lost_at", message, "the leader looks again by itself"));
         };
@@ -54,7 +56,7 @@ impl Body for ChangeCa {
             ..cluster
         })));
         tx.event(EventKind::ClusterCaChanged, "a removed node has the key of the one before");
-        void_unused_tokens(tx);
+        revoke_unused_tokens(tx);
         Ok(Success::done(Reply::Done))
     }
 }
@@ -118,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn p18_who_is_removed_meanwhile_does_not_see_the_key() {
+    fn p18_a_change_is_refused_if_another_node_was_removed_meanwhile() {
         let mut lab = Lab::new();
         let (second, third) = (join(&mut lab), join(&mut lab));
         remove(&mut lab, second);
@@ -146,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn p22_removals_count_from_version_6_on_and_those_of_before_with_it() {
+    fn p22_removals_before_version_6_change_the_ca_after_finalize() {
         let mut lab = founded_at(REVISED_SINCE - 1);
         let second = join(&mut lab);
         remove(&mut lab, second);
@@ -157,7 +159,7 @@ mod tests {
         change(&mut lab, lost, 9).unwrap();
     }
 
-    /// P1: nodes dropped by a recovery or a restore may still be running, and people have to reach both sides.
+    /// Nodes that a recovery or a restore has dropped may still be running, and people must be able to reach both clusters (rule P1).
     #[test]
     fn p1_a_recovery_changes_no_ca_unless_a_person_had_removed_a_node() {
         let mut lab = Lab::new();

@@ -1,6 +1,8 @@
-//! Usage that a host's sessions have spent and want to spend, batched in one entry (S9, S10).
+//! The replicated command `ChargeUsage` carries a host's reports of what its sessions have spent at model providers, and their requests for
+//! more budget (rules S9, S10 in docs/protocol.md). It stops or parks a session that has exceeded a budget. A parked session has released
+//! its host, and resumes later.
 
-use crate::command::{Body, CommandResult, Kill, REVISED_SINCE, Selector, Success, Who};
+use crate::command::{CommandHandler, CommandResult, Kill, REVISED_SINCE, Selector, Senders, Success};
 use crate::event::EventKind;
 use crate::id::HostId;
 use crate::identity::Actor;
@@ -10,19 +12,19 @@ use crate::runner::Want;
 use crate::spending::{Budget, UsageReport, settle};
 use crate::tx::Tx;
 
-/// May be applied twice, and out of order.
+/// The reports contain running totals, so it is safe to apply them twice or out of order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChargeUsage {
     pub host: HostId,
     pub reports: Vec<UsageReport>,
 }
 
-impl Body for ChargeUsage {
+impl CommandHandler for ChargeUsage {
     const NAME: &'static str = "charge_usage";
-    const WHO: Who = Who::ByContent;
-    const SINCE: u32 = REVISED_SINCE;
+    const ALLOWED_SENDERS: Senders = Senders::Custom;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
 
-    fn may(&self, actor: &Actor) -> bool {
+    fn is_allowed_for(&self, actor: &Actor) -> bool {
         *actor == Actor::Host(self.host)
     }
 
@@ -40,7 +42,7 @@ impl Body for ChargeUsage {
                 Kill { selector: Selector::Runners(vec![id.to_string()]), force: false }.apply(tx)?;
             } else if let Some((id, reason, request)) = effects.park.filter(|_| !report.closed)
                 && let Some(runner) = tx.state().runner(id).filter(|runner| runner.want == Want::Run).cloned()
-                // A task ends when its turn ends.
+                // A task is a session that ends by itself after this turn, so parking it would gain nothing.
                 && tx.state().session(report.session).is_some_and(|session| !session.summary.task)
             {
                 tx.runner_event(EventKind::BudgetEnforced, &runner, &reason);

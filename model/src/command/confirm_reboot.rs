@@ -1,48 +1,55 @@
-//! The leader has waited out the holds and received no renewal from a host's earlier boot (P8).
+//! The replicated command `ConfirmReboot` ends the runners that ran under a host's earlier boot (rule P8 in docs/protocol.md). A new boot
+//! id alone proves nothing, since it may come from a clone of a machine that still runs. So the leader proposes this only when the earlier
+//! boot has not renewed its lease for the length of the runners' holds.
+//!
+//! A runner's hold is how long it may keep running while its host has no contact with the leader. An epoch is one start of a runner. A host
+//! epoch is the period from a host's admission until it reboots or is fenced. When its host loses contact, a `stop` runner stops and may
+//! start elsewhere, while a `keep` runner runs on and is never replaced. An ended runner is settled once it is proven that none of its
+//! processes is left.
 
-use super::fence_host::check_named;
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
+use super::fence_host::check_runner_count;
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
 use crate::host::HostRecord;
 use crate::id::{Epoch, HostId};
 use crate::lease::{
-    earlier_boot, earlier_boots, may_live_on_twin, reboot_hold_ms, reboot_waiting, waited_enough,
+    earlier_boot, earlier_boots, may_run_on_clone, reboot_hold_ms, reboot_waiting, waited_enough,
 };
-use crate::lifecycle::{HOST_REBOOTED, close};
+use crate::lifecycle::{HOST_REBOOTED, close_epoch};
 use crate::reply::{Code, Covered, RefusedCoverage, Rejected, Reply};
 use crate::runner::RunnerRecord;
 use crate::tx::Tx;
 
-/// A new boot id alone may come from a clone of a machine that is still running; this silence confirms a reboot.
+/// Confirms the reboot for the listed runners.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfirmReboot {
     pub host: HostId,
     /// The host epoch of the earlier boot.
     pub host_epoch: Epoch,
-    /// How long, by its own clock, the proposing leader has had no renewal of that host epoch in its term.
+    /// How long the leader has had no renewal of that host epoch, measured by its own clock and within its term.
     pub waited_ms: u64,
     pub runners: Vec<Covered>,
 }
 
-impl Body for ConfirmReboot {
+impl CommandHandler for ConfirmReboot {
     const NAME: &'static str = "confirm_reboot";
-    const WHO: Who = Who::Cluster;
+    const ALLOWED_SENDERS: Senders = Senders::System;
     const NEEDS_TERM: bool = true;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        check_named(&self.runners)?;
+        check_runner_count(&self.runners)?;
         let host = tx.state().host(self.host).filter(|host| self.is_waited_for(tx, host));
         let Some(host) = host.cloned() else {
             let message = format!("no reboot after host epoch {} waits to be confirmed", self.host_epoch);
             return Err(Rejected::new(Code::Fenced, message, "the leader looks again by itself"));
         };
         let (mut covered, mut refused) = (Vec::new(), Vec::new());
-        for one in &self.runners {
-            match self.settled_by(tx, &host, one) {
+        for named in &self.runners {
+            match self.check_runner(tx, &host, named) {
                 Ok(runner) => {
-                    close(tx, runner, HOST_REBOOTED);
-                    covered.push(*one);
+                    close_epoch(tx, runner, HOST_REBOOTED);
+                    covered.push(*named);
                 }
-                Err(reason) => refused.push(RefusedCoverage { runner: one.runner, reason: reason.into() }),
+                Err(reason) => refused.push(RefusedCoverage { runner: named.runner, reason: reason.into() }),
             }
         }
         if reboot_waiting(tx.state(), self.host).is_empty() {
@@ -60,20 +67,20 @@ impl ConfirmReboot {
         host.rebooted.is_some_and(|reboot| reboot.old == self.host_epoch)
     }
 
-    fn settled_by(
+    fn check_runner(
         &self,
         tx: &Tx<'_>,
         host: &HostRecord,
-        one: &Covered,
+        named: &Covered,
     ) -> Result<RunnerRecord, &'static str> {
         let state = tx.state();
-        let runner = state.runner(one.runner).filter(|runner| {
-            runner.epoch == Some(one.epoch)
+        let runner = state.runner(named.runner).filter(|runner| {
+            runner.epoch == Some(named.epoch)
                 && runner.host == Some(self.host)
                 && earlier_boot(state, runner) == Some(self.host_epoch)
         });
         let runner = runner.ok_or("not_current")?;
-        if may_live_on_twin(host, runner) {
+        if may_run_on_clone(host, runner) {
             return Err("host_cloned");
         }
         if waited_enough(reboot_hold_ms(state, runner), self.waited_ms) {
@@ -138,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn p8_what_the_agent_says_of_an_earlier_boot_is_no_more_than_the_boot_id() {
+    fn p8_an_agents_report_of_a_reboot_does_not_confirm_it() {
         let (mut lab, a, kept, stopped) = lab();
         let rebooted = |lab: &Lab, runner: RunnerId| {
             let epoch = lab.state.runner(runner).unwrap().epoch.unwrap();
@@ -146,9 +153,9 @@ mod tests {
             seen.exit = Some(Exit { reason: HOST_REBOOTED.into(), ..Exit::default() });
             seen
         };
-        let (one, other) = (rebooted(&lab, kept), rebooted(&lab, stopped));
-        lab.connect(a, "boot-a2", 2, vec![one.clone()]);
-        lab.report(a, vec![one, other]).unwrap();
+        let (named, other) = (rebooted(&lab, kept), rebooted(&lab, stopped));
+        lab.connect(a, "boot-a2", 2, vec![named.clone()]);
+        lab.report(a, vec![named, other]).unwrap();
         for runner in [kept, stopped] {
             assert_eq!(lab.state.runner(runner).unwrap().lost, Some(Lost::HostRebooted));
         }
@@ -156,14 +163,14 @@ mod tests {
     }
 
     #[test]
-    fn p8_a_fence_of_the_new_boot_does_not_speak_for_the_old_one() {
+    fn p8_a_fence_of_the_new_boot_does_not_cover_runners_of_the_old_one() {
         let (mut lab, a, _, stopped) = lab();
         lab.connect(a, "boot-a2", 2, vec![]);
         assert_eq!(lab.fence(a, u64::MAX, &[stopped]).unwrap_err().code, Code::NotCoverable);
     }
 
     #[test]
-    fn p8_of_a_cloned_machine_nothing_that_is_kept_is_settled() {
+    fn p8_keep_runners_of_a_cloned_host_are_not_settled() {
         let (mut lab, a, kept, stopped) = lab();
         lab.connect(a, "boot-a2", 2, vec![]);
         let original = Command::HostConnect(lab.connect_command(a, "boot-a", 3, None, vec![]));
@@ -185,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stop_that_was_wanted_is_done_by_the_reboot() {
+    fn a_reboot_ends_a_runner_that_was_asked_to_stop() {
         let (mut lab, a, _, stopped) = lab();
         lab.kill(&[stopped], false).unwrap();
         lab.connect(a, "boot-a2", 2, vec![]);

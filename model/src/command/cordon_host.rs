@@ -1,9 +1,9 @@
-//! `stratavore hosts cordon|uncordon`.
+//! The replicated command `CordonHost`, behind `stratavore hosts cordon` and `uncordon`.
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, CommandResult, Success, Who, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::host::HostRecord;
 use crate::query::resolve_host;
@@ -17,23 +17,23 @@ pub struct CordonHost {
     pub cordoned: bool,
 }
 
-impl Body for CordonHost {
+impl CommandHandler for CordonHost {
     const NAME: &'static str = "cordon_host";
-    const WHO: Who = Who::People;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
     }
 
-    fn tell(&self, audit: &mut Arguments) {
-        audit.words("host", [&self.host]);
+    fn audit_arguments(&self, audit: &mut Arguments) {
+        audit.add_quoted("host", [&self.host]);
         audit.add("cordoned", self.cordoned);
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let host = resolve_host(tx.state(), &self.host)?.clone();
         let id = host.id;
-        // Uncordoning also ends a drain, and declares that any clone of the machine is gone.
+        // Uncordoning also ends a drain. If two machines have used this host's identity, it declares that the clone is gone.
         let (draining, cloned) = (host.draining && self.cordoned, host.cloned && self.cordoned);
         if host.cordoned != self.cordoned {
             let kind = if self.cordoned { EventKind::HostCordoned } else { EventKind::HostUncordoned };
@@ -50,7 +50,7 @@ mod tests {
     use crate::{Code, EventKind};
 
     #[test]
-    fn twice_is_once() {
+    fn cordoning_is_idempotent_and_reversible() {
         let mut lab = Lab::new();
         lab.host("a", 4);
         lab.cordon("a", true).unwrap();

@@ -1,4 +1,5 @@
-//! `stratavore token create --role api` and `stratavore ui --phone`.
+//! The replicated command `CreateBearer`, behind `stratavore token create --role api` and `stratavore ui --phone`. A bearer is a secret
+//! that replaces a client certificate: an API token, the cookie of an admitted browser (a device), or a one-time link that admits a device.
 
 use std::sync::Arc;
 
@@ -6,7 +7,7 @@ use serde::Serialize;
 
 use crate::audit::Arguments;
 use crate::bearer::{Bearer, BearerKind, DEVICES_MAX, LINK_MS, TOKEN_MS_DEFAULT, TOKEN_MS_MAX, id_of};
-use crate::command::{Body, CommandResult, Growth, REVISED_SINCE, Success, Who, hash};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::id::{NAME_BYTES_MAX, UserName};
 use crate::identity::{Actor, KeyRecord, SpkiHash, UserRecord};
@@ -20,22 +21,22 @@ use crate::tx::Tx;
 /// With roles, creates an API token that acts as the new user `api-ID`; without, a link that admits a device of the caller.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct CreateBearer {
-    /// See [`crate::bearer::key_of`].
+    /// The hash under which the secret is registered; see [`crate::bearer::key_of`].
     pub key: SpkiHash,
     pub roles: Option<Arc<Roles>>,
     /// A token's lifetime; 0 = the default.
     pub ttl_ms: u64,
-    /// Of a device.
+    /// The name of the device that the link will admit.
     pub name: String,
 }
 
-impl Body for CreateBearer {
+impl CommandHandler for CreateBearer {
     const NAME: &'static str = "create_bearer";
-    const WHO: Who = Who::ByContent;
-    const SINCE: u32 = REVISED_SINCE;
-    const GROWTH: Growth = Growth::Optional;
+    const ALLOWED_SENDERS: Senders = Senders::Custom;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
-    fn may(&self, actor: &Actor) -> bool {
+    fn is_allowed_for(&self, actor: &Actor) -> bool {
         matches!(actor, Actor::User(_))
     }
 
@@ -43,24 +44,24 @@ impl Body for CreateBearer {
         hash::<Self>(self)
     }
 
-    fn tell(&self, audit: &mut Arguments) {
+    fn audit_arguments(&self, audit: &mut Arguments) {
         audit.add("id", id_of(&self.key));
         match &self.roles {
             Some(roles) => {
                 audit.add("ttl_ms", self.ttl_ms);
-                audit.words("as", [roles.to_string()]);
+                audit.add_quoted("as", [roles.to_string()]);
             }
-            None => audit.words("device", [&self.name]),
+            None => audit.add_quoted("device", [&self.name]),
         }
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         if tx.state().key(&self.key).is_some() {
-            return Err(taken());
+            return Err(secret_reused());
         }
         let (kind, identity, ttl_ms) = match &self.roles {
-            Some(roles) => (BearerKind::Token, self.add_user(tx, roles)?, self.token_ms()?),
-            None => (BearerKind::Link, self.make_room(tx)?, LINK_MS),
+            Some(roles) => (BearerKind::Token, self.add_user(tx, roles)?, self.token_lifetime_ms()?),
+            None => (BearerKind::Link, self.prepare_link(tx)?, LINK_MS),
         };
         let (name, created_by, now) = (self.name.clone(), tx.actor.clone(), tx.now());
         let bearer = Some(Arc::new(Bearer { kind, name, created_by, expires_at: now.plus(ttl_ms) }));
@@ -71,12 +72,12 @@ impl Body for CreateBearer {
     }
 }
 
-fn taken() -> Rejected {
+fn secret_reused() -> Rejected {
     Rejected::new(Code::IdTaken, "this secret was used before", "make a new one").field("secret_sha256")
 }
 
 impl CreateBearer {
-    fn token_ms(&self) -> Result<u64, Rejected> {
+    fn token_lifetime_ms(&self) -> Result<u64, Rejected> {
         match self.ttl_ms {
             0 => Ok(TOKEN_MS_DEFAULT),
             1..=TOKEN_MS_MAX => Ok(self.ttl_ms),
@@ -90,7 +91,7 @@ impl CreateBearer {
         let id = id_of(&self.key);
         let name: UserName = format!("api-{id}").parse().map_err(|error| Rejected::bad_name("id", &error))?;
         if tx.state().user(&name).is_some() {
-            return Err(taken());
+            return Err(secret_reused());
         }
         if tx.state().users().len() >= USERS_MAX {
             let message = format!("the cluster has had {USERS_MAX} users and API tokens, the most it holds");
@@ -105,22 +106,22 @@ impl CreateBearer {
         Ok(Actor::User(name))
     }
 
-    /// Keeps the caller's rows within their bound.
-    fn make_room(&self, tx: &mut Tx<'_>) -> Result<Actor, Rejected> {
+    /// Checks that the caller may have another link, deletes their oldest expired or revoked ones, and returns the caller.
+    fn prepare_link(&self, tx: &mut Tx<'_>) -> Result<Actor, Rejected> {
         if self.name.is_empty() || self.name.len() > NAME_BYTES_MAX || self.name.contains(char::is_control) {
             let message = format!("a device's name is one line of 1 to {NAME_BYTES_MAX} bytes");
             return Err(Rejected::bad_argument("name", message, "choose another"));
         }
         let (person, now) = (tx.actor.clone(), tx.now());
         let own = tx.state().keys_of(&person).filter(|key| key.bearer.is_some());
-        let (valid, mut past): (Vec<_>, Vec<_>) =
+        let (valid, mut invalid): (Vec<_>, Vec<_>) =
             own.cloned().partition(|key| key.valid_bearer(now).is_some());
         if valid.len() >= DEVICES_MAX {
             let message = format!("you have {DEVICES_MAX} devices and unused links");
             return Err(Rejected::new(Code::TooMany, message, "remove some: `stratavore users devices`"));
         }
-        past.sort_by_key(|key| std::cmp::Reverse(key.registered_at));
-        for key in past.iter().skip(DEVICES_MAX) {
+        invalid.sort_by_key(|key| std::cmp::Reverse(key.registered_at));
+        for key in invalid.iter().skip(DEVICES_MAX) {
             tx.remove(RowKey::Key(key.spki));
         }
         Ok(person)

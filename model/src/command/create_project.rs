@@ -1,12 +1,12 @@
-//! `stratavore new`.
+//! The replicated command `CreateProject`, behind `stratavore new`.
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, CommandResult, Growth, REVISED_SINCE, Success, Who, hash};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::id::ProjectName;
-use crate::limits::{PROJECTS_MAX, bounded, check_command, check_path};
+use crate::limits::{PROJECTS_MAX, check_command, check_path, truncate_text};
 use crate::project::{MAX_RUNNERS_DEFAULT, MAX_RUNNERS_LIMIT, ProjectRecord};
 use crate::reply::{Code, Rejected};
 use crate::row::Row;
@@ -18,24 +18,24 @@ pub struct CreateProject {
     pub name: ProjectName,
     /// Directory on the hosts.
     pub path: String,
-    /// Empty: the host's `$SHELL`.
+    /// The default command. If it is empty, the host's `$SHELL` runs.
     pub command: Vec<String>,
     /// 0 = [`crate::project::MAX_RUNNERS_DEFAULT`].
     pub max_runners: u32,
-    /// The adapter of its sessions; empty = inferred from the command.
+    /// The adapter, which is the code that drives the agent program of its sessions. If empty, it is inferred from the command.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub agent: String,
-    /// 0 = no quota. Like the next field, refused by the API before cluster version 6.
+    /// The memory quota, or 0 for none. Before cluster version 6 the API refuses this field and the next.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub max_memory_bytes: u64,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub time_zone: String,
 }
 
-impl Body for CreateProject {
+impl CommandHandler for CreateProject {
     const NAME: &'static str = "create_project";
-    const WHO: Who = Who::People;
-    const GROWTH: Growth = Growth::Optional;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
+    const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
@@ -45,15 +45,15 @@ impl Body for CreateProject {
         Some(&self.name)
     }
 
-    fn tell(&self, audit: &mut Arguments) {
+    fn audit_arguments(&self, audit: &mut Arguments) {
         audit.add("project", &self.name);
-        audit.words("path", [&self.path]);
+        audit.add_quoted("path", [&self.path]);
         audit.add("max_runners", self.max_runners);
         if self.max_memory_bytes > 0 {
             audit.add("max_memory", self.max_memory_bytes);
         }
-        audit.words("time_zone", Some(&self.time_zone).filter(|zone| !zone.is_empty()));
-        audit.words("command", &self.command);
+        audit.add_quoted("time_zone", Some(&self.time_zone).filter(|zone| !zone.is_empty()));
+        audit.add_quoted("command", &self.command);
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
@@ -84,10 +84,11 @@ impl Body for CreateProject {
             served_at: crate::Millis(0),
             max_cpu_milli: 0,
             max_memory_bytes: self.max_memory_bytes,
-            time_zone: bounded(&self.time_zone),
+            time_zone: truncate_text(&self.time_zone),
             file: None,
-            // P22: nodes of the first release would not keep it.
-            agent: if tx.state().is_at(REVISED_SINCE) { bounded(&self.agent) } else { String::new() },
+            // Nodes of the first release would drop this field, so it is stored only from cluster version 6 on (rule P22 in
+            // docs/protocol.md).
+            agent: if tx.state().is_at(REVISED_SINCE) { truncate_text(&self.agent) } else { String::new() },
         }));
         tx.project_event(EventKind::ProjectCreated, &self.name, "");
         Ok(Success::project(self.name.clone()))
@@ -115,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_a_second_one_a_relative_path_and_a_silly_quota() {
+    fn refuses_a_duplicate_name_a_relative_path_and_an_excessive_quota() {
         let mut lab = Lab::new();
         lab.create_project("web", 1).unwrap();
         assert_eq!(lab.create_project("web", 1).unwrap_err().code, Code::ProjectExists);

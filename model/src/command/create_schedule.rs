@@ -1,10 +1,12 @@
-//! `stratavore launch --at` and `--cron`.
+//! The replicated command `CreateSchedule`, behind `stratavore launch --at` and `--cron`.
 
 use crate::audit::Arguments;
-use crate::command::{Body, CommandResult, Growth, Launch, REVISED_SINCE, Success, Who, hash};
+use crate::command::{
+    BacklogRefusal, CommandHandler, CommandResult, Launch, REVISED_SINCE, Senders, Success, hash,
+};
 use crate::event::EventKind;
 use crate::id::ProjectName;
-use crate::limits::bounded;
+use crate::limits::truncate_text;
 use crate::query::known_project;
 use crate::reply::{Code, Rejected, Reply};
 use crate::schedule::{SCHEDULES_MAX, ScheduleRecord};
@@ -14,22 +16,22 @@ use crate::tx::Tx;
 /// Stores a launch for later.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CreateSchedule {
-    /// The same for each attempt of one request.
+    /// The new schedule's id, which is the same in every retry of the request.
     pub id: String,
-    /// Only the number of its ids counts.
+    /// The launch to repeat. Its runner ids are ignored; only their number is used.
     pub launch: Launch,
     pub cron: String,
     pub time_zone: String,
     pub first_at: Millis,
 }
 
-impl Body for CreateSchedule {
+impl CommandHandler for CreateSchedule {
     const NAME: &'static str = "create_schedule";
-    const WHO: Who = Who::People;
-    const SINCE: u32 = REVISED_SINCE;
-    const GROWTH: Growth = Growth::Optional;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
-    /// Without the instant, which a later attempt computes anew.
+    /// The hash leaves out `first_at`, because a retry computes it anew.
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(&(self.launch.without_ids(), &self.cron, &self.time_zone))
     }
@@ -38,11 +40,11 @@ impl Body for CreateSchedule {
         Some(&self.launch.project)
     }
 
-    fn tell(&self, audit: &mut Arguments) {
-        audit.words("schedule", [&self.id]);
+    fn audit_arguments(&self, audit: &mut Arguments) {
+        audit.add_quoted("schedule", [&self.id]);
         audit.add("first_at_ms", self.first_at.0);
-        audit.words("cron", Some(&self.cron).filter(|cron| !cron.is_empty()));
-        self.launch.tell(audit);
+        audit.add_quoted("cron", Some(&self.cron).filter(|cron| !cron.is_empty()));
+        self.launch.audit_arguments(audit);
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
@@ -76,8 +78,8 @@ impl Body for CreateSchedule {
             spec,
             no_queue,
             created_by: tx.actor.clone(),
-            cron: bounded(&self.cron),
-            time_zone: bounded(&self.time_zone),
+            cron: truncate_text(&self.cron),
+            time_zone: truncate_text(&self.time_zone),
             next_at: Some(self.first_at),
             runners: Vec::new(),
             skipped: String::new(),

@@ -1,11 +1,11 @@
-//! `stratavore token create`.
+//! The replicated command `CreateToken`, behind `stratavore token create`. With a join token, a new node, host or user registers its key.
 
 use std::sync::Arc;
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, CommandResult, Growth, Success, Who, hash};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::host::Labels;
 use crate::id::TokenId;
@@ -25,7 +25,7 @@ pub struct CreateToken {
     pub role: Role,
     /// 0 = [`crate::token::TTL_MS_DEFAULT`].
     pub ttl_ms: u64,
-    /// Given to the host that joins with it; only with the role host.
+    /// The labels that the joining host gets. Only a token for a host may have any.
     pub labels: Labels,
     pub secret_sha256: [u8; 32],
     /// The roles of the person who joins with it; none = admin.
@@ -33,20 +33,20 @@ pub struct CreateToken {
     pub roles: Option<Arc<Roles>>,
 }
 
-impl Body for CreateToken {
+impl CommandHandler for CreateToken {
     const NAME: &'static str = "create_token";
-    const WHO: Who = Who::People;
-    const GROWTH: Growth = Growth::Optional;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
+    const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
     }
 
-    fn tell(&self, audit: &mut Arguments) {
+    fn audit_arguments(&self, audit: &mut Arguments) {
         audit.add("token", self.id);
         audit.add("role", self.role.as_str());
         audit.add("ttl_ms", self.ttl_ms);
-        audit.words("as", self.roles.as_ref().map(ToString::to_string));
+        audit.add_quoted("as", self.roles.as_ref().map(ToString::to_string));
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn lives_five_minutes_unless_told() {
+    fn a_token_lasts_five_minutes_by_default() {
         let mut lab = Lab::new();
         create(&mut lab, |_| {}).unwrap();
         let token = lab.state.tokens().next().unwrap().clone();
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_makes_no_sense() {
+    fn refuses_a_used_id_an_excessive_lifetime_and_labels_for_a_user() {
         let mut lab = Lab::new();
         create(&mut lab, |_| {}).unwrap();
         let id = lab.state.tokens().next().unwrap().id;

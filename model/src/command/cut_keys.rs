@@ -1,8 +1,10 @@
-//! `stratavored restore --removed-keys FILE` (P30).
+//! The replicated command `CutKeys`, behind `stratavored restore --removed-keys FILE`. It revokes the keys that were removed after the
+//! backup was taken, which the restore would otherwise bring back (rule P30 in docs/protocol.md). A key is identified by the hash of its
+//! SubjectPublicKeyInfo (`spki`).
 
 use super::RemoveHost;
 use super::change_ca::mark_ca_exposed;
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
 use crate::event::EventKind;
 use crate::host::HostState;
 use crate::id::HostId;
@@ -14,47 +16,49 @@ use crate::tx::Tx;
 /// Maximum keys per entry, at about 60 bytes each.
 pub const CUT_KEYS_MAX: usize = 8192;
 
-/// Keys that were removed after the backup was taken: they stay removed. A host with no other key is removed too, as it was then.
+/// Revokes the keys. A host that has no valid key left is removed too.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CutKeys {
     pub keys: Vec<(SpkiHash, Actor)>,
 }
 
-impl Body for CutKeys {
+impl CommandHandler for CutKeys {
     const NAME: &'static str = "cut_keys";
-    const WHO: Who = Who::Cluster;
+    const ALLOWED_SENDERS: Senders = Senders::System;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         if self.keys.len() > CUT_KEYS_MAX {
             let message = format!("{} keys are more than {CUT_KEYS_MAX}", self.keys.len());
             return Err(Rejected::new(Code::TooMany, message, "send several entries"));
         }
-        let (mut cut, mut of_nodes) = (0, false);
+        let (mut revoked, mut has_node_key) = (0, false);
         for (spki, identity) in &self.keys {
             let known = tx.state().key(spki).cloned();
-            let Some(key) = known.or_else(|| unknown(tx, *spki, identity)).filter(|key| !key.removed) else {
+            let Some(key) =
+                known.or_else(|| row_for_unknown_key(tx, *spki, identity)).filter(|key| !key.removed)
+            else {
                 continue;
             };
             let host = host_of(&key.identity);
-            of_nodes |= matches!(key.identity, Actor::Node(_));
+            has_node_key |= matches!(key.identity, Actor::Node(_));
             tx.put(Row::Key(KeyRecord { removed: true, ..key }));
-            cut += 1;
+            revoked += 1;
             if let Some(host) = host {
                 remove_if_keyless(tx, host)?;
             }
         }
-        if of_nodes {
+        if has_node_key {
             mark_ca_exposed(tx);
         }
-        tx.event(EventKind::KeysCut, &format!("{cut} of {}", self.keys.len()));
+        tx.event(EventKind::KeysRevoked, &format!("{revoked} of {}", self.keys.len()));
         Ok(Success::done(Reply::Done))
     }
 }
 
-/// A key that was added and removed after the backup, recorded so that it is never accepted again. A host's key is recorded even if the
-/// host is unknown here: the host is told that it was removed, and is not waited for (P30). Any other key of an unknown identity admits
-/// no one anyway.
-fn unknown(tx: &Tx<'_>, spki: SpkiHash, identity: &Actor) -> Option<KeyRecord> {
+/// Builds the row for a key that was both added and removed after the backup, so that it is never accepted again. A host's key is recorded
+/// even if the host is unknown: the host is then told that it was removed, and the cluster does not wait for its runners (rule P30). The
+/// key of an unknown node or user admits nobody anyway.
+fn row_for_unknown_key(tx: &Tx<'_>, spki: SpkiHash, identity: &Actor) -> Option<KeyRecord> {
     let state = tx.state();
     let known = match identity {
         Actor::System => false,
@@ -74,7 +78,7 @@ const fn host_of(identity: &Actor) -> Option<HostId> {
     }
 }
 
-/// P18: if all of a host's keys were removed, the host had been removed.
+/// Removes a host whose keys are all revoked, since that means that it was removed after the backup (rule P18).
 fn remove_if_keyless(tx: &mut Tx<'_>, host: HostId) -> Result<(), Rejected> {
     let present = tx.state().host(host).is_some_and(|host| host.state != HostState::Removed);
     if present && tx.state().keys_of(&Actor::Host(host)).all(|key| key.removed) {
@@ -91,7 +95,7 @@ mod tests {
     use crate::query::{Admission, admission};
     use crate::{Command, OnDisconnect, RunnerState};
 
-    fn cut(lab: &mut Lab, keys: Vec<(SpkiHash, Actor)>) -> Result<Reply, Rejected> {
+    fn revoke(lab: &mut Lab, keys: Vec<(SpkiHash, Actor)>) -> Result<Reply, Rejected> {
         lab.system(Command::CutKeys(CutKeys { keys }))
     }
 
@@ -102,22 +106,22 @@ mod tests {
         let (a, b) = lab.two_hosts(4);
         let (kept, _) = lab.placed(a, OnDisconnect::Keep, true);
         let spki = lab.state.host(a).unwrap().spki;
-        cut(&mut lab, vec![(spki, Actor::Host(a))]).unwrap();
+        revoke(&mut lab, vec![(spki, Actor::Host(a))]).unwrap();
         assert_eq!(lab.state.host(a).unwrap().state, HostState::Removed);
         assert_eq!(admission(&lab.state, &spki, &Actor::Host(a)), Admission::Removed);
         let record = lab.state.runner(kept).unwrap();
         assert_eq!((record.state, record.reason.as_str()), (RunnerState::Failed, "lost_with_host"));
         assert_ne!(lab.state.host(b).unwrap().state, HostState::Removed);
-        cut(&mut lab, vec![(spki, Actor::Host(a))]).unwrap();
+        revoke(&mut lab, vec![(spki, Actor::Host(a))]).unwrap();
     }
 
     #[test]
-    fn p30_an_old_key_of_a_host_is_cut_and_the_host_stays() {
+    fn p30_revoking_one_old_key_does_not_remove_the_host() {
         let mut lab = Lab::new();
         let a = lab.host("a", 4);
         let old = lab.state.host(a).unwrap().spki;
         lab.as_host(a, Command::RegisterKey(RegisterKey { present: old, new: [77; 32] })).unwrap();
-        cut(&mut lab, vec![(old, Actor::Host(a)), ([78; 32], Actor::Host(a))]).unwrap();
+        revoke(&mut lab, vec![(old, Actor::Host(a)), ([78; 32], Actor::Host(a))]).unwrap();
         assert_eq!(admission(&lab.state, &old, &Actor::Host(a)), Admission::Removed);
         assert_eq!(
             admission(&lab.state, &[78; 32], &Actor::Host(a)),
@@ -128,14 +132,14 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_nobody_are_passed_over_and_only_a_restore_may_cut() {
+    fn keys_of_unknown_users_are_skipped_and_users_may_not_send_it() {
         let mut lab = Lab::new();
         let nobody = Actor::User("nobody".parse().unwrap());
-        cut(&mut lab, vec![([79; 32], nobody)]).unwrap();
+        revoke(&mut lab, vec![([79; 32], nobody)]).unwrap();
         assert!(lab.state.key(&[79; 32]).is_none());
         let refused = lab.user(Command::CutKeys(CutKeys { keys: vec![] })).unwrap_err();
         assert_eq!(refused.code, Code::NotAllowed);
         let many = vec![([79; 32], Actor::System); CUT_KEYS_MAX + 1];
-        assert_eq!(cut(&mut lab, many).unwrap_err().code, Code::TooMany);
+        assert_eq!(revoke(&mut lab, many).unwrap_err().code, Code::TooMany);
     }
 }

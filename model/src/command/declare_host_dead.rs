@@ -1,40 +1,44 @@
-//! `stratavore hosts declare-dead`: an operator attests that nothing is running on a host (P30).
+//! The replicated command `DeclareHostDead`, behind `stratavore hosts declare-dead`: an operator declares that nothing runs on an
+//! unresponsive host (rule P30 in docs/protocol.md).
+//!
+//! An epoch is one start of a runner. A host epoch is the period from a host's admission until it reboots or is fenced. To cover an epoch
+//! is to record it as dead: the host is not admitted again while it reports that epoch as running.
 
 use serde::Serialize;
 
-use super::declare_runner_dead::check_seen;
+use super::declare_runner_dead::check_not_placed_since;
 use super::fence_host::end_host_epoch;
 use crate::audit::Arguments;
-use crate::command::{Body, CommandResult, Success, Who, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::host::{HostRecord, HostState};
 use crate::id::Epoch;
-use crate::lifecycle::{DECLARED_DEAD, close};
+use crate::lifecycle::{DECLARED_DEAD, close_epoch};
 use crate::query::resolve_host;
 use crate::reply::{Code, Covered, Rejected};
 use crate::tx::Tx;
 
-/// Covers all runners of an unresponsive host on an operator's attestation; the event names the operator.
+/// Ends the host epoch and covers all of the host's runners. The event names the operator.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct DeclareHostDead {
     /// Name or id.
     pub host: String,
-    /// The state that the operator saw; none = the state when the command arrives. An operator who repeats a request by hand has checked
-    /// again, and it counts as the same request (P25).
+    /// The log position of the state that the operator saw; runners placed later make the command fail. `None` skips this check. It is left
+    /// out of the request's hash, so that repeating the request after another look counts as a retry (rule P25).
     #[serde(skip)]
     pub seen: Option<Epoch>,
 }
 
-impl Body for DeclareHostDead {
+impl CommandHandler for DeclareHostDead {
     const NAME: &'static str = "declare_host_dead";
-    const WHO: Who = Who::People;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
     }
 
-    fn tell(&self, audit: &mut Arguments) {
-        audit.words("host", [&self.host]);
+    fn audit_arguments(&self, audit: &mut Arguments) {
+        audit.add_quoted("host", [&self.host]);
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
@@ -46,14 +50,14 @@ impl Body for DeclareHostDead {
             return Err(Rejected::new(Code::HostReachable, message, next).field("host"));
         }
         let runners: Vec<_> = tx.state().runners_on(id).cloned().collect();
-        check_seen(self.seen, &runners)?;
+        check_not_placed_since(self.seen, &runners)?;
         tx.host_event(EventKind::HostDeclaredDead, &host, "");
         let covered = runners.iter().filter_map(|r| Some(Covered { runner: r.id, epoch: r.epoch? }));
         let covered: Vec<_> = covered.collect();
         end_host_epoch(tx, HostRecord { unlisted: false, rebooted: None, ..host }, &covered);
         for runner in runners {
             tx.runner_event(EventKind::RunnerDeclaredDead, &runner, "");
-            close(tx, runner, DECLARED_DEAD);
+            close_epoch(tx, runner, DECLARED_DEAD);
         }
         Ok(Success::host(id))
     }
@@ -97,17 +101,17 @@ mod tests {
         let (a, _) = lab.two_hosts(4);
         lab.placed(a, Stop, true);
         let seen = Some(Epoch { incarnation: 1, index: lab.index });
-        let word = Command::DeclareHostDead(DeclareHostDead { host: "a".into(), seen });
+        let declaration = Command::DeclareHostDead(DeclareHostDead { host: "a".into(), seen });
         lab.connect(a, "boot-a2", 2, vec![]);
         let (later, epoch) = lab.placed(a, Stop, true);
         lab.unreachable(a).unwrap();
-        assert_eq!(lab.user(word).unwrap_err().code, Code::HostReachable);
+        assert_eq!(lab.user(declaration).unwrap_err().code, Code::HostReachable);
         assert_eq!(lab.state.runner(later).unwrap().epoch, Some(epoch));
-        let word = |index| {
+        let declaration = |index| {
             let (runner, seen) = (later.to_string(), Some(Epoch { incarnation: 1, index }));
             Command::DeclareRunnerDead(DeclareRunnerDead { runner, seen })
         };
-        assert_eq!(lab.user(word(epoch.index - 1)).unwrap_err().code, Code::HostReachable);
-        lab.user(word(epoch.index)).unwrap();
+        assert_eq!(lab.user(declaration(epoch.index - 1)).unwrap_err().code, Code::HostReachable);
+        lab.user(declaration(epoch.index)).unwrap();
     }
 }

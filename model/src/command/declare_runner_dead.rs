@@ -1,53 +1,57 @@
-//! `stratavore runners declare-dead`: an operator attests that no process of a runner is left (P15).
+//! The replicated command `DeclareRunnerDead`, behind `stratavore runners declare-dead`: an operator declares that no process of a runner
+//! is left (rule P15 in docs/protocol.md).
+//!
+//! An epoch is one start of a runner. A runner is lost while the cluster cannot tell whether it runs. An ended runner is settled once it is
+//! proven that none of its processes is left.
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, CommandResult, Success, Who, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::id::Epoch;
-use crate::lifecycle::{DECLARED_DEAD, close};
+use crate::lifecycle::{DECLARED_DEAD, close_epoch};
 use crate::query::resolve_runner;
 use crate::reply::{Code, Rejected};
 use crate::runner::RunnerRecord;
 use crate::tx::Tx;
 
-/// Ends an epoch on an operator's attestation; the event names the operator.
+/// Ends and settles the runner's epoch. The event names the operator.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct DeclareRunnerDead {
     /// Id, unique id prefix or name.
     pub runner: String,
-    /// The state that the operator saw; none = the state when the command arrives. An operator who repeats a request by hand has checked
-    /// again, and it counts as the same request (P25).
+    /// The log position of the state that the operator saw; a later placement makes the command fail. `None` skips this check. It is left
+    /// out of the request's hash, so that repeating the request after another look counts as a retry (rule P25).
     #[serde(skip)]
     pub seen: Option<Epoch>,
 }
 
-impl Body for DeclareRunnerDead {
+impl CommandHandler for DeclareRunnerDead {
     const NAME: &'static str = "declare_runner_dead";
-    const WHO: Who = Who::People;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
     }
 
-    fn tell(&self, audit: &mut Arguments) {
-        audit.words("runner", [&self.runner]);
+    fn audit_arguments(&self, audit: &mut Arguments) {
+        audit.add_quoted("runner", [&self.runner]);
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let runner = resolve_runner(tx.state(), &self.runner)?.clone();
         let id = runner.id;
-        check_open(&runner)?;
-        check_seen(self.seen, [&runner])?;
+        check_lost_or_unsettled(&runner)?;
+        check_not_placed_since(self.seen, [&runner])?;
         tx.runner_event(EventKind::RunnerDeclaredDead, &runner, "");
-        close(tx, runner, DECLARED_DEAD);
+        close_epoch(tx, runner, DECLARED_DEAD);
         Ok(Success::stopping(vec![id]))
     }
 }
 
-/// An operator may only end a runner that no host can report on any more.
-fn check_open(runner: &RunnerRecord) -> Result<(), Rejected> {
+/// Refuses unless the runner is lost, or has ended without being settled.
+fn check_lost_or_unsettled(runner: &RunnerRecord) -> Result<(), Rejected> {
     let refuse = |code, what: &str, next: String| {
         let message = format!("runner {} ({}) {what}", runner.name, runner.id);
         Err(Rejected::new(code, message, next).field("runner"))
@@ -65,9 +69,9 @@ fn check_open(runner: &RunnerRecord) -> Result<(), Rejected> {
     }
 }
 
-/// P2: an attestation may arrive late, e.g. when retried across an election, and does not apply to an epoch that began after the
-/// operator checked.
-pub(super) fn check_seen<'a>(
+/// Refuses if a runner was placed after the operator looked. A declaration can arrive late, for example when it is retried across an
+/// election (rule P2).
+pub(super) fn check_not_placed_since<'a>(
     seen: Option<Epoch>,
     runners: impl IntoIterator<Item = &'a RunnerRecord>,
 ) -> Result<(), Rejected> {
@@ -115,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn p15_it_settles_what_was_closed_without_proof() {
+    fn p15_a_declaration_settles_a_runner_that_was_killed_while_lost() {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
         let (a, _) = lab.two_hosts(4);

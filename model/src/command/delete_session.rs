@@ -1,37 +1,38 @@
-//! `stratavore sessions delete`, and `sessions.keep` (S3).
+//! The replicated command `DeleteSession`, behind `stratavore sessions delete` and the retention setting `sessions.keep` (rule S3 in
+//! docs/protocol.md). The store is where the nodes keep the conversations and files of sessions.
 
 use serde::Serialize;
 use uuid::Uuid;
 
 use crate::audit::Arguments;
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::reply::{Code, Rejected, Reply};
-use crate::session::{SessionRecord, Summary, known};
+use crate::session::{SessionRecord, Summary, known_session};
 use crate::tx::Tx;
 
-/// Commits the deletion of a resting session; the leader then applies it to the store.
+/// Marks a session that has no runner as deleted. The leader then deletes its data from the store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct DeleteSession {
     pub session: Uuid,
 }
 
-impl Body for DeleteSession {
+impl CommandHandler for DeleteSession {
     const NAME: &'static str = "delete_session";
-    const WHO: Who = Who::People;
-    const SINCE: u32 = REVISED_SINCE;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
     }
 
-    fn tell(&self, audit: &mut Arguments) {
+    fn audit_arguments(&self, audit: &mut Arguments) {
         audit.add("session", self.session);
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let session = known(tx.state(), self.session)?.clone();
-        session.check_rests(tx.state())?;
+        let session = known_session(tx.state(), self.session)?.clone();
+        session.check_no_owner(tx.state())?;
         let scope = session.id.to_string();
         let awaits =
             |fork: &&SessionRecord| fork.awaited_origin().is_some_and(|origin| origin.scope == scope);

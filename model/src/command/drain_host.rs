@@ -1,12 +1,13 @@
-//! `stratavore hosts drain`: cordons a host and moves the runners that can move.
+//! The replicated command `DrainHost`, behind `stratavore hosts drain`. It cordons a host and moves its `stop` runners away. A runner
+//! launched with `--on-disconnect stop` may be restarted elsewhere; one with `keep` must not be.
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, CommandResult, Success, Who, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::host::HostRecord;
-use crate::lifecycle::{After, ask_to_stop};
+use crate::lifecycle::{AfterStop, ask_to_stop};
 use crate::query::resolve_host;
 use crate::runner::{OnDisconnect, RunnerRecord, Want};
 use crate::tx::Tx;
@@ -19,16 +20,16 @@ pub struct DrainHost {
     pub host: String,
 }
 
-impl Body for DrainHost {
+impl CommandHandler for DrainHost {
     const NAME: &'static str = "drain_host";
-    const WHO: Who = Who::People;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
     }
 
-    fn tell(&self, audit: &mut Arguments) {
-        audit.words("host", [&self.host]);
+    fn audit_arguments(&self, audit: &mut Arguments) {
+        audit.add_quoted("host", [&self.host]);
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
@@ -41,13 +42,14 @@ impl Body for DrainHost {
         let movable = tx.state().runners_on(id).filter(|runner| may_move(runner));
         let movable: Vec<_> = movable.cloned().collect();
         for runner in movable {
-            ask_to_stop(tx, runner, false, After::Move);
+            ask_to_stop(tx, runner, false, AfterStop::Move);
         }
         Ok(Success::host(id))
     }
 }
 
-/// The requested mode counts here, not the one the runner was placed with: a graceful stop needs no fence.
+/// This uses the policy that the launch requested. A host that cannot guarantee to kill its runners runs them all as `keep`, but an orderly
+/// stop does not need that guarantee.
 fn may_move(runner: &RunnerRecord) -> bool {
     runner.state.is_placed()
         && runner.want == Want::Run
@@ -67,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_move_is_stopped_and_queued_again_and_the_rest_stays() {
+    fn stop_runners_move_and_keep_runners_stay() {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
         let (a, b) = lab.two_hosts(4);
@@ -77,13 +79,13 @@ mod tests {
         lab.kill(&[killed], false).unwrap();
         drain(&mut lab);
         drain(&mut lab);
-        let wish = |lab: &Lab, id| {
+        let requested = |lab: &Lab, id| {
             let runner = lab.state.runner(id).unwrap();
             (runner.want, runner.restart_wanted)
         };
-        assert_eq!(wish(&lab, kept), (Want::Run, false));
-        assert_eq!(wish(&lab, moved), (Want::Stop { force: false }, true));
-        assert_eq!(wish(&lab, killed), (Want::Stop { force: false }, false), "it was not to run on");
+        assert_eq!(requested(&lab, kept), (Want::Run, false));
+        assert_eq!(requested(&lab, moved), (Want::Stop { force: false }, true));
+        assert_eq!(requested(&lab, killed), (Want::Stop { force: false }, false), "it was not to run on");
         lab.report(a, vec![lab.observed(moved, epoch, 2, RunnerState::Terminated)]).unwrap();
         assert_eq!(lab.assign(moved, a).unwrap_err(), "cordoned");
         lab.assign(moved, b).unwrap();
@@ -91,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn uncordoning_takes_it_back_and_a_pinned_runner_has_nowhere_to_go() {
+    fn a_pinned_runner_stays_and_uncordoning_ends_the_drain() {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
         let (a, _) = lab.two_hosts(4);

@@ -1,9 +1,11 @@
-//! `stratavore history drop`: the only way to lose events that are still due in Postgres or RabbitMQ (P26).
+//! The replicated command `DropHistory`, behind `stratavore history drop`. It is the only way to lose events that have not been exported to
+//! Postgres or RabbitMQ yet, which are called the backlog (rule P26 in docs/protocol.md). The event log is counted and trimmed in segments,
+//! which are runs of consecutive events.
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, CommandResult, Success, Who, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::history::HistoryRecord;
 use crate::reply::Reply;
@@ -13,20 +15,20 @@ use crate::tx::Tx;
 /// Discards the oldest events that have not reached Postgres or RabbitMQ, until the backlog fills less than half of the log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct DropHistory {
-    /// The events have no destination any more (no Postgres, no broker): the log returns to automatic trimming, and nothing is trimmed
-    /// now.
+    /// If true, exporting ends for good because the cluster has neither Postgres nor RabbitMQ any more. Nothing is discarded now; the log
+    /// is trimmed automatically again.
     pub end: bool,
 }
 
-impl Body for DropHistory {
+impl CommandHandler for DropHistory {
     const NAME: &'static str = "drop_history";
-    const WHO: Who = Who::People;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
     }
 
-    fn tell(&self, audit: &mut Arguments) {
+    fn audit_arguments(&self, audit: &mut Arguments) {
         audit.add("end", self.end);
     }
 
@@ -43,7 +45,7 @@ impl Body for DropHistory {
         let (mut count, mut first, mut last) = (0, None, history.upto);
         while tx.state().backlog().is_alarming() {
             let Some(oldest) = tx.state().oldest_full_segment() else { break };
-            tx.cut_segment(oldest);
+            tx.trim_segment(oldest);
             if oldest.last > history.upto {
                 count += u64::from(oldest.count);
                 first.get_or_insert(oldest.first);
@@ -67,7 +69,7 @@ mod tests {
     use crate::{Command, EventId};
 
     #[test]
-    fn p26_only_the_oldest_go_and_only_by_a_person() {
+    fn p26_only_the_oldest_unexported_events_are_dropped() {
         let mut lab = Lab::new();
         lab.create_project("web", 5).unwrap();
         let drop = || Command::DropHistory(DropHistory { end: false });

@@ -1,8 +1,9 @@
-//! Removes session rows from the state (P26). Their objects are not touched (S3).
+//! The replicated command `DropSessions` removes the rows of deleted and long unused sessions, to keep the state small (rule P26 in
+//! docs/protocol.md). It does not touch the store, where the nodes keep the sessions' conversations and files (rule S3).
 
 use uuid::Uuid;
 
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
 use crate::reply::Reply;
 use crate::row::RowKey;
 use crate::session::SessionRecord;
@@ -10,32 +11,33 @@ use crate::state::State;
 use crate::time::DAY_MS;
 use crate::tx::Tx;
 
-const REST_MS: u64 = 30 * DAY_MS;
+const UNUSED_MS: u64 = 30 * DAY_MS;
 
-/// Proposed by the leader.
+/// The leader proposes this command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DropSessions {
     /// Sessions whose deletion the store has accepted.
     pub deleted: Vec<Uuid>,
-    /// See [`Self::has_rested`].
+    /// Sessions that have been unused for long; see [`Self::is_long_unused`].
     pub rested: Vec<Uuid>,
 }
 
 impl DropSessions {
-    /// Whether the session has rested for thirty days, and the store is enough to describe it.
+    /// Whether the session has had no runner for thirty days, and its row can be rebuilt from the store.
     #[must_use]
+    // RENAME: is_long_unused
     pub fn has_rested(session: &SessionRecord, state: &State) -> bool {
         !session.deleted
-            && session.active_at < state.clock().age.minus(REST_MS)
+            && session.active_at < state.clock().age.minus(UNUSED_MS)
             && session.owner(state).is_none()
             && session.awaited_origin().is_none()
     }
 }
 
-impl Body for DropSessions {
+impl CommandHandler for DropSessions {
     const NAME: &'static str = "drop_sessions";
-    const WHO: Who = Who::Cluster;
-    const SINCE: u32 = REVISED_SINCE;
+    const ALLOWED_SENDERS: Senders = Senders::System;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let state = tx.state();

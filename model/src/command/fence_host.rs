@@ -1,36 +1,42 @@
-//! The leader has waited out the holds of a silent host's runners (P7).
+//! The replicated command `FenceHost` declares runners on a silent host dead, so that they may start elsewhere; the fence is said to cover
+//! them (rule P7 in docs/protocol.md). The leader proposes it once the host has not renewed its lease for the length of their holds.
+//!
+//! A runner's hold is how long it may keep running while its host has no contact with the leader. When its host loses contact, a `stop`
+//! runner stops and may start elsewhere, while a `keep` runner runs on and is never replaced. A shim is the process on a host that
+//! supervises one runner and kills it at its deadline. An epoch is one start of a runner. A host epoch is the period from a host's
+//! admission until it reboots or is fenced.
 
-use super::host_unreachable::show_unreachable;
-use crate::command::{Body, CommandResult, Success, Who};
+use super::host_unreachable::mark_unreachable;
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::host::{HostRecord, HostState, LeaseBound};
 use crate::id::{Epoch, HostId};
 use crate::lease::{hold_ms, waited_enough, why_not_coverable};
-use crate::lifecycle::{HOST_FENCED, close};
+use crate::lifecycle::{HOST_FENCED, close_epoch};
 use crate::limits::COVERED_MAX;
 use crate::reply::{Code, Covered, RefusedCoverage, Rejected, Reply};
 use crate::tx::Tx;
 
-/// Ends a host epoch and covers its runners: no process of a covered epoch is left, so the runner may be placed again. Runners with
-/// longer holds are covered by later entries, which name the same, ended host epoch.
+/// Ends the host epoch and covers the listed runners. Runners with longer holds are covered by later entries, which name the same host
+/// epoch although it has ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FenceHost {
     pub host: HostId,
     pub host_epoch: Epoch,
-    /// How long, by its own clock, the proposing leader has had no renewal of this host in its term.
+    /// How long the leader has had no renewal from this host, measured by its own clock and within its term.
     pub waited_ms: u64,
     pub runners: Vec<Covered>,
 }
 
-impl Body for FenceHost {
+impl CommandHandler for FenceHost {
     const NAME: &'static str = "fence_host";
-    const WHO: Who = Who::Cluster;
+    const ALLOWED_SENDERS: Senders = Senders::System;
     const NEEDS_TERM: bool = true;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        check_named(&self.runners)?;
+        check_runner_count(&self.runners)?;
         let host = self.fenceable(tx)?;
-        let (covered, refused) = self.sort_out(tx);
+        let (covered, refused) = self.partition_runners(tx);
         if covered.is_empty() {
             let why = refused.first().map_or("", |first| first.reason.as_str());
             let message =
@@ -38,8 +44,8 @@ impl Body for FenceHost {
             return Err(Rejected::new(Code::NotCoverable, message, "the leader looks again by itself"));
         }
         end_host_epoch(tx, host, &covered);
-        for one in &covered {
-            self.cover(tx, *one);
+        for named in &covered {
+            self.cover(tx, *named);
         }
         Ok(Success::done(Reply::Fenced { covered, refused }))
     }
@@ -48,7 +54,7 @@ impl Body for FenceHost {
 impl FenceHost {
     /// The host, if this host epoch is its current or most recently ended one, and its shims are known to enforce deadlines.
     fn fenceable(&self, tx: &Tx<'_>) -> Result<HostRecord, Rejected> {
-        // Also a removed host: its `stop` runners end by fence (P18).
+        // A removed host is accepted too, because its `stop` runners also end by a fence (rule P18).
         let Some(host) = tx.state().host(self.host).cloned() else {
             return Err(Rejected::new(Code::HostNotFound, format!("there is no host {}", self.host), ""));
         };
@@ -64,41 +70,43 @@ impl FenceHost {
         Ok(host)
     }
 
-    fn sort_out(&self, tx: &Tx<'_>) -> (Vec<Covered>, Vec<RefusedCoverage>) {
+    fn partition_runners(&self, tx: &Tx<'_>) -> (Vec<Covered>, Vec<RefusedCoverage>) {
         let (mut covered, mut refused) = (Vec::new(), Vec::new());
-        for one in &self.runners {
-            match self.why_not(tx, one) {
-                None if covered.contains(one) => {}
-                None => covered.push(*one),
+        for named in &self.runners {
+            match self.why_refused(tx, named) {
+                None if covered.contains(named) => {}
+                None => covered.push(*named),
                 Some(reason) => {
-                    refused.push(RefusedCoverage { runner: one.runner, reason: reason.to_owned() });
+                    refused.push(RefusedCoverage { runner: named.runner, reason: reason.to_owned() });
                 }
             }
         }
         (covered, refused)
     }
 
-    fn why_not(&self, tx: &Tx<'_>, one: &Covered) -> Option<&'static str> {
+    fn why_refused(&self, tx: &Tx<'_>, named: &Covered) -> Option<&'static str> {
         let state = tx.state();
-        let runner = state.runner(one.runner);
-        let Some(runner) = runner.filter(|r| r.epoch == Some(one.epoch) && r.host == Some(self.host)) else {
+        let runner = state.runner(named.runner);
+        let Some(runner) = runner.filter(|r| r.epoch == Some(named.epoch) && r.host == Some(self.host))
+        else {
             return Some("not_current");
         };
         let too_early = || (!waited_enough(hold_ms(state, runner), self.waited_ms)).then_some("too_early");
         why_not_coverable(state, runner).or_else(too_early)
     }
 
-    fn cover(&self, tx: &mut Tx<'_>, one: Covered) {
-        let Some(runner) = tx.state().runner(one.runner).cloned() else { return };
+    fn cover(&self, tx: &mut Tx<'_>, named: Covered) {
+        let Some(runner) = tx.state().runner(named.runner).cloned() else { return };
         tx.runner_event(EventKind::RunnerFenced, &runner, HOST_FENCED);
-        close(tx, runner, HOST_FENCED);
+        close_epoch(tx, runner, HOST_FENCED);
     }
 }
 
-/// Remembers the covered runners until the host has shown them to be dead (P3). The first entry also ends the host epoch.
+/// Records the covered epochs in the host's row, so that the host is not admitted again while it runs one (rule P3). Also ends the host
+/// epoch, unless an earlier fence has.
 pub(super) fn end_host_epoch(tx: &mut Tx<'_>, mut host: HostRecord, covered: &[Covered]) {
     let id = host.id;
-    host.covered.extend(covered.iter().map(|one| (one.runner, one.epoch)));
+    host.covered.extend(covered.iter().map(|named| (named.runner, named.epoch)));
     let ended = host.host_epoch.take();
     if let Some(ended) = ended {
         host.fenced = Some(ended);
@@ -107,12 +115,12 @@ pub(super) fn end_host_epoch(tx: &mut Tx<'_>, mut host: HostRecord, covered: &[C
     let ready = host.state == HostState::Ready;
     tx.put_host(host);
     if ready && let Some(host) = tx.state().host(id).cloned() {
-        show_unreachable(tx, host);
+        mark_unreachable(tx, host);
     }
 }
 
 /// Checks the number of epochs that one entry names.
-pub(super) fn check_named(runners: &[Covered]) -> Result<(), Rejected> {
+pub(super) fn check_runner_count(runners: &[Covered]) -> Result<(), Rejected> {
     if runners.is_empty() || runners.len() > COVERED_MAX {
         let message = format!("{} runners is not between 1 and {COVERED_MAX}", runners.len());
         return Err(Rejected::new(Code::TooMany, message, "send several entries"));
@@ -138,7 +146,7 @@ mod tests {
     fn reasons(lab: &mut Lab, host: HostId, waited_ms: u64, runners: &[RunnerId]) -> Vec<String> {
         let fence = Command::FenceHost(lab.fence_command(host, waited_ms, runners));
         match lab.system(fence).unwrap() {
-            Reply::Fenced { refused, .. } => refused.into_iter().map(|one| one.reason).collect(),
+            Reply::Fenced { refused, .. } => refused.into_iter().map(|named| named.reason).collect(),
             other => panic!("{other:?}"),
         }
     }
@@ -163,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn p7_nobody_is_covered_before_his_hold_has_passed() {
+    fn p7_no_runner_is_covered_before_its_hold_has_passed() {
         let (mut lab, a, _) = lab();
         let (runner, _) = lab.placed(a, Stop, true);
         assert_eq!(lab.fence(a, HOLD_NOT_WAITED, &[runner]).unwrap_err().code, Code::NotCoverable);
@@ -225,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn p3_what_a_fenced_host_says_is_refused_until_it_has_listed() {
+    fn p3_a_fenced_host_is_refused_until_it_reconnects() {
         let (mut lab, a, _) = lab();
         let (runner, epoch) = lab.placed(a, Stop, true);
         let host_epoch = lab.state.host(a).unwrap().host_epoch.unwrap();
@@ -248,7 +256,7 @@ mod tests {
         let record = lab.state.runner(kept).unwrap();
         assert_eq!((record.epoch, record.shown_state()), (Some(epoch), ShownState::Lost));
         assert_eq!(lab.state.host_load(a).runners, 1);
-        // P3: it carries over under a new host epoch.
+        // The `keep` runner continues when the host reconnects and gets a new host epoch (rule P3).
         lab.connect(a, "boot-a", 2, vec![lab.observed(kept, epoch, 1, RunnerState::Running)]);
         let record = lab.state.runner(kept).unwrap();
         assert_eq!((record.epoch, record.shown_state()), (Some(epoch), ShownState::Running));
@@ -300,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn p15_a_deadline_is_no_proof_for_what_could_not_be_ended() {
+    fn p15_a_runner_with_unkillable_processes_is_not_covered() {
         let (mut lab, a, _) = lab();
         let (runner, epoch) = lab.placed(a, Stop, true);
         let mut exited = lab.observed(runner, epoch, 2, RunnerState::Terminated);
@@ -322,14 +330,14 @@ mod tests {
     }
 
     #[test]
-    fn a_fence_names_some_and_not_too_many() {
+    fn a_fence_must_name_at_least_one_runner_and_not_too_many() {
         let (mut lab, a, _) = lab();
         assert_eq!(lab.fence(a, u64::MAX, &[]).unwrap_err().code, Code::TooMany);
         let many: Vec<_> = (0..=COVERED_MAX).map(|_| lab.fresh_runner_id()).collect();
         assert_eq!(lab.fence(a, u64::MAX, &many).unwrap_err().code, Code::TooMany);
-        let stranger = lab.fresh_runner_id();
-        // One that never connected holds no host epoch.
-        let unheard = lab.join_host("c", 1);
-        assert_eq!(lab.fence(unheard, 1, &[stranger]).unwrap_err().code, Code::Fenced);
+        let unknown_runner = lab.fresh_runner_id();
+        // A host that has never connected has no host epoch.
+        let never_connected = lab.join_host("c", 1);
+        assert_eq!(lab.fence(never_connected, 1, &[unknown_runner]).unwrap_err().code, Code::Fenced);
     }
 }

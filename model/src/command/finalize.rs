@@ -1,4 +1,5 @@
-//! `stratavore cluster finalize` (P22).
+//! The replicated command `Finalize`, behind `stratavore cluster finalize`. After all nodes are upgraded, it raises the cluster version,
+//! which switches on the new release's commands and behaviour (rule P22 in docs/protocol.md).
 
 use std::sync::Arc;
 
@@ -7,8 +8,8 @@ use serde::Serialize;
 use super::change_ca::mark_ca_exposed;
 use crate::audit::Arguments;
 use crate::cluster::ClusterRecord;
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
-use crate::end::before;
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
+use crate::end::version_5;
 use crate::event::EventKind;
 use crate::reply::{Code, Rejected, Reply};
 use crate::row::Row;
@@ -20,15 +21,15 @@ pub struct Finalize {
     pub version: u32,
 }
 
-impl Body for Finalize {
+impl CommandHandler for Finalize {
     const NAME: &'static str = "finalize";
-    const WHO: Who = Who::People;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
     }
 
-    fn tell(&self, audit: &mut Arguments) {
+    fn audit_arguments(&self, audit: &mut Arguments) {
         audit.add("version", self.version);
     }
 
@@ -47,7 +48,7 @@ impl Body for Finalize {
         }
         self.check_members(tx)?;
         if present < REVISED_SINCE && wanted >= REVISED_SINCE {
-            before::carry_over(tx);
+            version_5::migrate_to_version_6(tx);
         }
         if wanted > present {
             tx.event(EventKind::ClusterFinalized, &format!("version {present} -> {wanted}"));
@@ -61,7 +62,8 @@ impl Body for Finalize {
 }
 
 impl Finalize {
-    /// Checks all members, including learners: each applies every entry. This node too is checked by its own row.
+    /// Checks that every node supports the version, including learners, since they apply every entry too. Even this node is judged by its
+    /// row, so that all nodes decide alike.
     fn check_members(&self, tx: &Tx<'_>) -> Result<(), Rejected> {
         let lacking = tx.state().nodes().filter(|node| !node.removed && node.max_version < self.version);
         let lacking: Vec<_> =
@@ -76,8 +78,8 @@ impl Finalize {
     }
 }
 
-/// A member that cannot apply the cluster version would stop at the next entry. Compares rows only: this program's own version must not
-/// matter, since another program would then decide differently.
+/// Refuses a node that does not support the cluster version, since it would stop at the next entry. Only replicated numbers are compared:
+/// using this program's own version would make nodes of different releases decide differently.
 pub(super) fn check_new_enough(version: u32, max_version: u32) -> Result<(), Rejected> {
     if max_version >= version {
         return Ok(());
@@ -97,7 +99,7 @@ mod tests {
         lab.user(Command::Finalize(Finalize { version }))
     }
 
-    fn announce(lab: &mut Lab, max_version: u32) -> Result<Reply, Rejected> {
+    fn report_max_version(lab: &mut Lab, max_version: u32) -> Result<Reply, Rejected> {
         let (addresses, version) = (NodeAddresses::default(), String::new());
         let set = SetNodeAddress { node: NodeId(1), addresses, version, max_version };
         lab.as_node(Command::SetNodeAddress(set))
@@ -130,11 +132,11 @@ mod tests {
     #[test]
     fn p22_a_program_that_is_too_old_neither_joins_nor_comes_back() {
         let mut lab = founded_at(FIRST_RELEASE);
-        announce(&mut lab, FIRST_RELEASE).unwrap();
-        announce(&mut lab, REVISED_SINCE).unwrap();
+        report_max_version(&mut lab, FIRST_RELEASE).unwrap();
+        report_max_version(&mut lab, REVISED_SINCE).unwrap();
         finalize(&mut lab, REVISED_SINCE).unwrap();
         assert_eq!(join(&mut lab, FIRST_RELEASE).unwrap_err().code, Code::VersionTooOld);
-        assert_eq!(announce(&mut lab, FIRST_RELEASE).unwrap_err().code, Code::VersionTooOld);
+        assert_eq!(report_max_version(&mut lab, FIRST_RELEASE).unwrap_err().code, Code::VersionTooOld);
         join(&mut lab, REVISED_SINCE).unwrap();
     }
 
@@ -148,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn p22_a_cluster_is_not_founded_above_its_founder() {
+    fn p22_the_first_node_must_support_the_initial_version() {
         let mut lab = Lab::empty();
         let Command::InitCluster(mut init) = crate::lab::init() else { panic!("not the first command") };
         init.node_max_version = 1;

@@ -1,6 +1,8 @@
-//! A schedule's time has come.
+//! The replicated command `FireSchedule` launches the runners of a schedule. The leader proposes it when the schedule is due.
 
-use crate::command::{Body, Command, CommandResult, Growth, REVISED_SINCE, Success, Who};
+use crate::command::{
+    BacklogRefusal, Command, CommandHandler, CommandResult, REVISED_SINCE, Senders, Success,
+};
 use crate::event::EventKind;
 use crate::id::RunnerId;
 use crate::quota::ProjectFile;
@@ -20,15 +22,15 @@ pub struct FireSchedule {
     /// None = this was the last occurrence.
     pub next_at: Option<Millis>,
     pub runners: Vec<RunnerId>,
-    /// The project's file as the leader has just read it; none = as when the schedule was made.
+    /// The project's `.stratavore.yaml` as the leader has just read it. With `None`, the copy stored in the schedule is used.
     pub file: Option<Box<ProjectFile>>,
 }
 
-impl Body for FireSchedule {
+impl CommandHandler for FireSchedule {
     const NAME: &'static str = "fire_schedule";
-    const WHO: Who = Who::Cluster;
-    const SINCE: u32 = REVISED_SINCE;
-    const GROWTH: Growth = Growth::Start;
+    const ALLOWED_SENDERS: Senders = Senders::System;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenNearlyFull;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let Some(schedule) =
@@ -65,7 +67,8 @@ impl Body for FireSchedule {
 }
 
 impl FireSchedule {
-    /// Records a refusal by its code: messages may differ between versions, and the state must not (P22).
+    /// Launches the runners. A refusal is returned as its code and not its message, because it is stored, and messages may differ between
+    /// the nodes' versions (rule P22 in docs/protocol.md).
     fn launch(&self, tx: &mut Tx<'_>, schedule: &ScheduleRecord) -> Result<Success, &'static str> {
         if schedule.runners.iter().filter_map(|id| tx.state().runner(*id)).any(RunnerRecord::is_live) {
             return Err("still_running");

@@ -1,6 +1,12 @@
-//! A host has not listed its runners since a recovery, and the longest hold of anything it ran has expired (P30).
+//! The replicated command `StopWaitingForHost` stops waiting for a host to send its list of runners after a recovery (rule P30 in
+//! docs/protocol.md). A recovery is a restore from a backup or a forced recovery of a lost quorum; both can lose the newest log entries.
+//! Older runners are therefore not placed until every host has said what it runs. The leader proposes this command for a host that stays
+//! silent until all its runners must have stopped.
+//!
+//! When its host loses contact, a `stop` runner stops and may start elsewhere, while a `keep` runner runs on and is never replaced. A
+//! runner's hold is how long it may keep running while its host has no contact with the leader.
 
-use crate::command::{Body, CommandResult, Success, Who};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::host::{HostRecord, LeaseBound};
 use crate::id::HostId;
@@ -11,17 +17,18 @@ use crate::tx::Tx;
 
 use super::report::known_host;
 
-/// Placement of the recovered state's runners stops waiting for this host.
+/// Stops waiting for this host's list.
 #[derive(Debug, Clone, PartialEq, Eq)]
+// RENAME: StopWaitingForHost
 pub struct ForgoList {
     pub host: HostId,
-    /// How long, by its own clock, the proposing leader has had no renewal of this host in its term.
+    /// How long the leader has had no renewal from this host, measured by its own clock and within its term.
     pub waited_ms: u64,
 }
 
-impl Body for ForgoList {
+impl CommandHandler for ForgoList {
     const NAME: &'static str = "forgo_list";
-    const WHO: Who = Who::Cluster;
+    const ALLOWED_SENDERS: Senders = Senders::System;
     const NEEDS_TERM: bool = true;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
@@ -29,7 +36,7 @@ impl Body for ForgoList {
         if !host.unlisted {
             return Ok(Success::done(Reply::Host(self.host)));
         }
-        if let Some(why) = only_its_list_counts(tx, &host) {
+        if let Some(why) = why_list_is_required(tx, &host) {
             let message = format!("host {} has to list what it runs first: {why}", host.name);
             let next = "bring it back, or declare it dead with `stratavore hosts declare-dead`";
             return Err(Rejected::new(Code::NotCoverable, message, next));
@@ -39,14 +46,14 @@ impl Body for ForgoList {
             let message = format!("host {} was waited for {} ms of {longest}", host.name, self.waited_ms);
             return Err(Rejected::new(Code::NotCoverable, message, "the leader waits on by itself"));
         }
-        tx.host_event(EventKind::HostListForgone, &host, "");
+        tx.host_event(EventKind::HostWaitEnded, &host, "");
         tx.put_host(HostRecord { unlisted: false, ..host });
         Ok(Success::done(Reply::Host(self.host)))
     }
 }
 
-/// P30: a runner without deadline outlives any wait.
-fn only_its_list_counts(tx: &Tx<'_>, host: &HostRecord) -> Option<&'static str> {
+/// Why waiting cannot replace the host's list, if it cannot: the host may have a runner that never stops by itself (rule P30).
+fn why_list_is_required(tx: &Tx<'_>, host: &HostRecord) -> Option<&'static str> {
     if host.lease.bound != LeaseBound::Bounded {
         return Some("its lease is unbounded");
     }
@@ -54,14 +61,15 @@ fn only_its_list_counts(tx: &Tx<'_>, host: &HostRecord) -> Option<&'static str> 
         return Some("maintenance widened its lease");
     }
     if !host.fence.is_strong() {
-        // P11: this also held after the restored state.
+        // This host cannot guarantee to kill its runners, so it runs all of them as `keep`, including any that it got in the lost entries
+        // (rule P11).
         return Some("it keeps whatever it runs");
     }
     let keeps = |on_disconnect| on_disconnect == OnDisconnect::Keep;
     if tx.state().runners_on(host.id).any(|runner| keeps(runner.on_disconnect)) {
         return Some("it had runners that are kept");
     }
-    // After the restored state, the host may have been given runners that are pending or awaiting a restart here.
+    // In the lost entries, the host may have been given `keep` runners that are pending or ended here.
     let raised_at = tx.state().cluster().map_or(0, |cluster| cluster.raised_at_index);
     let elsewhere = tx.state().runners().any(|runner| {
         keeps(runner.spec.on_disconnect) && runner.queued.index <= raised_at && runner.occupies().is_none()
@@ -94,19 +102,19 @@ mod tests {
         lab.system(Command::RaiseIncarnation(raise)).unwrap();
     }
 
-    fn forgo(lab: &mut Lab, host: HostId, waited_ms: u64) -> Result<Reply, Rejected> {
+    fn stop_waiting(lab: &mut Lab, host: HostId, waited_ms: u64) -> Result<Reply, Rejected> {
         lab.system(Command::ForgoList(ForgoList { host, waited_ms }))
     }
 
     #[test]
     fn p30_after_the_longest_hold_a_host_without_kept_runners_is_waited_for_no_longer() {
         let (mut lab, a, b, _) = recovered(Stop);
-        assert_eq!(forgo(&mut lab, a, LONGEST_WAITED - 1).unwrap_err().code, Code::NotCoverable);
-        forgo(&mut lab, a, LONGEST_WAITED).unwrap();
-        forgo(&mut lab, a, 0).unwrap();
-        assert_eq!(lab.events_of(EventKind::HostListForgone), 1);
+        assert_eq!(stop_waiting(&mut lab, a, LONGEST_WAITED - 1).unwrap_err().code, Code::NotCoverable);
+        stop_waiting(&mut lab, a, LONGEST_WAITED).unwrap();
+        stop_waiting(&mut lab, a, 0).unwrap();
+        assert_eq!(lab.events_of(EventKind::HostWaitEnded), 1);
         assert_eq!(lab.state.unlisted_hosts().collect::<Vec<_>>(), [b]);
-        forgo(&mut lab, b, LONGEST_WAITED).unwrap();
+        stop_waiting(&mut lab, b, LONGEST_WAITED).unwrap();
     }
 
     #[test]
@@ -117,19 +125,19 @@ mod tests {
         connect.facts.fence = crate::Fence::Weak;
         lab.as_host(a, Command::HostConnect(connect)).unwrap();
         raise(&mut lab);
-        assert_eq!(forgo(&mut lab, a, u64::MAX).unwrap_err().code, Code::NotCoverable);
-        forgo(&mut lab, b, LONGEST_WAITED).unwrap();
+        assert_eq!(stop_waiting(&mut lab, a, u64::MAX).unwrap_err().code, Code::NotCoverable);
+        stop_waiting(&mut lab, b, LONGEST_WAITED).unwrap();
     }
 
     #[test]
-    fn p30_for_kept_runners_only_the_list_or_an_operators_word_counts() {
+    fn p30_a_host_with_keep_runners_must_list_or_be_declared_dead() {
         let (mut lab, a, b, _) = recovered(Keep);
-        assert_eq!(forgo(&mut lab, a, u64::MAX).unwrap_err().code, Code::NotCoverable);
+        assert_eq!(stop_waiting(&mut lab, a, u64::MAX).unwrap_err().code, Code::NotCoverable);
         lab.user(Command::DeclareHostDead(crate::command::DeclareHostDead { host: "a".into(), seen: None }))
             .unwrap();
         assert_eq!(lab.state.unlisted_hosts().collect::<Vec<_>>(), [b]);
-        // A runner that ended there may have been restarted on the other host, after the restored state.
-        assert_eq!(forgo(&mut lab, b, u64::MAX).unwrap_err().code, Code::NotCoverable);
+        // In the lost entries, the runner that ended on the first host may have been restarted on the other.
+        assert_eq!(stop_waiting(&mut lab, b, u64::MAX).unwrap_err().code, Code::NotCoverable);
     }
 
     #[test]
@@ -137,11 +145,11 @@ mod tests {
         let mut lab = Lab::new();
         let host = lab.host("a", 4);
         raise(&mut lab);
-        assert_eq!(forgo(&mut lab, host, u64::MAX).unwrap_err().code, Code::NotCoverable);
+        assert_eq!(stop_waiting(&mut lab, host, u64::MAX).unwrap_err().code, Code::NotCoverable);
         let mut lab = Lab::new();
         let (a, _) = lab.two_hosts(4);
         lab.maintenance(1000).unwrap();
         raise(&mut lab);
-        assert_eq!(forgo(&mut lab, a, u64::MAX).unwrap_err().code, Code::NotCoverable);
+        assert_eq!(stop_waiting(&mut lab, a, u64::MAX).unwrap_err().code, Code::NotCoverable);
     }
 }

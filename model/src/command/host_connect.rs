@@ -1,20 +1,28 @@
-//! An agent connected: the host's facts and the full list of its runners.
+//! The replicated command `HostConnect` admits a host whose agent has connected. It carries the agent's hello: facts about the machine and
+//! the full list of its runners, which this command reconciles with the state.
+//!
+//! An epoch is one start of a runner. A host epoch is the period from a host's admission until it reboots or is fenced. A fence is the
+//! leader's declaration that runners on a silent host are dead, so that they may start elsewhere; it is said to cover those runners. A
+//! runner is lost while the cluster cannot tell whether it runs. A recovery is a restore from a backup or a forced recovery of a lost
+//! quorum; both can lose the newest log entries. A lease is unbounded if the host's runners have no deadline at which they stop without
+//! contact. Cluster version 6 fixed bugs of the first release; until an operator raises a cluster to that version, the old behaviour stays,
+//! so that old and new nodes apply entries identically.
 
-mod before;
 mod boots;
+mod version_5;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::host_reachable::widened;
+use super::host_reachable::with_maintenance_extension;
 use super::report::{ObserveResult, check_count, known_host, observe};
-use crate::command::{Body, CommandResult, Observation, REVISED_SINCE, Success, Who};
+use crate::command::{CommandHandler, CommandResult, Observation, REVISED_SINCE, Senders, Success};
 use crate::event::EventKind;
 use crate::host::{HostFacts, HostLease, HostRecord, HostState, LeaseBound, Reboot};
 use crate::id::{Epoch, HostId, NodeId, ProjectName};
 use crate::identity::Actor;
 use crate::lease::{placed_hold, placed_policy, reboot_waiting};
-use crate::lifecycle::lose;
+use crate::lifecycle::mark_lost;
 use crate::limits::{SLOTS_MAX, TEXT_BYTES_MAX};
 use crate::project::{MAX_RUNNERS_LIMIT, ProjectRecord};
 use crate::reply::{Code, ObservedKey, Rejected, Reply};
@@ -22,7 +30,7 @@ use crate::row::Row;
 use crate::runner::{Lost, Marks, OnDisconnect, RunnerRecord, RunnerSpec, RunnerState, Want};
 use crate::tx::Tx;
 
-/// The hello of an agent, as its gateway proposes it.
+/// The agent's hello. The gateway, which is the node that the agent connected to, proposes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostConnect {
     pub host: HostId,
@@ -30,63 +38,65 @@ pub struct HostConnect {
     pub facts: HostFacts,
     pub agent_version: String,
     pub gateway: NodeId,
-    /// Incremented by the agent, and stored on its disk.
+    /// The number of this connection. The agent increments it and stores it on its disk.
     pub connection: u64,
-    /// Highest state index the agent has seen (P14); none = nothing yet.
+    /// The newest log position whose placements the agent has received, if any (rule P14 in docs/protocol.md).
     pub seen: Option<Epoch>,
     /// All runners on the host: live ones, and ended ones that were not acknowledged yet.
     pub observations: Vec<Observation>,
 }
 
-impl Body for HostConnect {
+impl CommandHandler for HostConnect {
     const NAME: &'static str = "host_connect";
-    const WHO: Who = Who::ByContent;
+    const ALLOWED_SENDERS: Senders = Senders::Custom;
 
-    fn may(&self, actor: &Actor) -> bool {
+    fn is_allowed_for(&self, actor: &Actor) -> bool {
         *actor == Actor::Host(self.host)
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let revised = tx.state().is_at(REVISED_SINCE);
-        self.check_length(revised)?;
+        let is_version_6 = tx.state().is_at(REVISED_SINCE);
+        self.check_length(is_version_6)?;
         self.check_texts()?;
         let host = known_host(tx, self.host)?;
         let same_boot = host.boot_id == self.boot_id;
         let rebooted = !same_boot && !host.boot_id.is_empty();
-        let returns = rebooted && host.previous_boot_id == self.boot_id;
-        // A late hello from the previous boot does not prove a second machine. A running machine retries with a higher number.
-        if (same_boot || (revised && returns)) && self.connection < host.connection {
-            // Agents continue from the number at the end of this message.
+        let previous_boot_is_back = rebooted && host.previous_boot_id == self.boot_id;
+        // A delayed hello from the previous boot does not prove that a second machine exists. If that machine does run, it retries with a
+        // higher number.
+        if (same_boot || (is_version_6 && previous_boot_is_back)) && self.connection < host.connection {
+            // The agent parses the number at the end of this message and continues from it, so keep the format.
             let message = format!("connection {} is not the newest, {}", self.connection, host.connection);
             return Err(Rejected::new(Code::StaleConnection, message, "close it"));
         }
-        // Of two machines, the connected one keeps the identity until it becomes unresponsive.
-        if returns && (!revised || host.state == HostState::Ready) {
+        // The previous boot id is back, so two machines share this identity. The connected one keeps it until it becomes unresponsive.
+        if previous_boot_is_back && (!is_version_6 || host.state == HostState::Ready) {
             return Ok(Success::done(refuse_clone(tx, host)));
         }
         self.check_covered(&host)?;
-        let host = if returns { cloned(tx, host) } else { host };
-        let first_or_back = host.state != HostState::Ready || rebooted;
+        let host = if previous_boot_is_back { mark_cloned(tx, host) } else { host };
+        let becomes_ready = host.state != HostState::Ready || rebooted;
         let before = host.clone();
-        let host = HostRecord { unlisted: host.unlisted || (revised && self.brings_runners(&host)), ..host };
+        let host =
+            HostRecord { unlisted: host.unlisted || (is_version_6 && self.brings_runners(&host)), ..host };
         let host = match host.host_epoch {
             Some(_) if same_boot => host,
             _ => new_host_epoch(tx, host, rebooted),
         };
         let host_epoch = host.host_epoch.unwrap_or_else(|| tx.epoch());
-        let host = self.updated(tx, host, rebooted, revised);
-        if first_or_back {
+        let host = self.updated(tx, host, rebooted, is_version_6);
+        if becomes_ready {
             tx.host_event(EventKind::HostReady, &host, if rebooted { "host_rebooted" } else { "" });
         }
         tx.put_host(host);
-        if revised && rebooted {
-            boots::mark_earlier(tx, &before);
+        if is_version_6 && rebooted {
+            boots::mark_earlier_boot(tx, &before);
         }
-        let acknowledged = self.take_list(tx);
-        if revised {
-            self.judge(tx)
+        let acknowledged = self.apply_list(tx);
+        if is_version_6 {
+            self.reconcile_list(tx)
         } else {
-            self.judge_absent(tx, rebooted)
+            self.reconcile_absent_version_5(tx, rebooted)
         }
         forget_settled_reboot(tx, self.host);
         Ok(Success::done(Reply::Connected { host_epoch, acknowledged }))
@@ -94,14 +104,15 @@ impl Body for HostConnect {
 }
 
 impl HostConnect {
-    /// For a host that has rejoined (P30): the cluster does not know whether these runners have a deadline (P13).
+    /// Whether a host that connects for the first time already has live runners. It then joined in entries that a recovery has lost
+    /// (rule P30), and the cluster does not know whether these runners have a deadline (rule P13).
     fn brings_runners(&self, host: &HostRecord) -> bool {
         host.boot_id.is_empty() && self.observations.iter().any(|observation| !observation.state.is_ended())
     }
 
-    /// A list must fit one entry, so the entry size limits it too.
-    fn check_length(&self, revised: bool) -> Result<(), Rejected> {
-        if !revised {
+    /// Checks the length of the list of runners.
+    fn check_length(&self, is_version_6: bool) -> Result<(), Rejected> {
+        if !is_version_6 {
             return check_count(self.observations.len());
         }
         if self.observations.len() <= LISTED_MAX {
@@ -111,7 +122,8 @@ impl HostConnect {
         Err(Rejected::new(Code::TooMany, message, "report those that have ended behind the hello"))
     }
 
-    /// P3: after a fence, no covered runner may be left. The host must end them first; its own deadlines have done so, or are broken.
+    /// Refuses a host that still runs an epoch that a fence has covered (rule P3). The runner's deadline should have ended it; the host
+    /// must end it before it is admitted.
     fn check_covered(&self, host: &HostRecord) -> Result<(), Rejected> {
         let alive = |o: &&Observation| !o.state.is_ended() && host.covered.get(&o.runner) == Some(&o.epoch);
         let alive: Vec<_> = self.observations.iter().filter(alive).collect();
@@ -141,9 +153,9 @@ impl HostConnect {
         Ok(())
     }
 
-    fn updated(&self, tx: &Tx<'_>, host: HostRecord, rebooted: bool, revised: bool) -> HostRecord {
+    fn updated(&self, tx: &Tx<'_>, host: HostRecord, rebooted: bool, is_version_6: bool) -> HostRecord {
         // A hello from an ended boot can arrive after that of the next boot, which must then not be taken for a returning earlier boot.
-        let late = revised && self.connection < host.connection;
+        let late = is_version_6 && self.connection < host.connection;
         let since = if host.state == HostState::Ready { host.since } else { tx.now() };
         HostRecord {
             state: HostState::Ready,
@@ -159,49 +171,53 @@ impl HostConnect {
             gateway: Some(self.gateway),
             since,
             agent_version: self.agent_version.clone(),
-            lease: widened(tx, host.lease),
+            lease: with_maintenance_extension(tx, host.lease),
             ..host
         }
     }
 
-    fn take_list(&self, tx: &mut Tx<'_>) -> Vec<ObservedKey> {
+    fn apply_list(&self, tx: &mut Tx<'_>) -> Vec<ObservedKey> {
         let mut acknowledged = Vec::with_capacity(self.observations.len());
-        let mut strangers = tx.state().host(self.host).map_or(0, |host| host.strangers);
+        let mut unknown = tx.state().host(self.host).map_or(0, |host| host.strangers);
         for observation in &self.observations {
             adopt_newer(tx, self.host, observation);
-            if observe(tx, self.host, observation) == ObserveResult::Stranger && strangers < STRANGERS_MAX {
-                strangers += u32::from(quarantine(tx, self.host, observation));
+            if observe(tx, self.host, observation) == ObserveResult::UnknownRunner
+                && unknown < UNKNOWN_RUNNERS_MAX
+            {
+                unknown += u32::from(record_orphan(tx, self.host, observation));
             }
             acknowledged.push(observation.key());
         }
-        if let Some(host) = tx.state().host(self.host).filter(|host| host.strangers != strangers).cloned() {
-            tx.put_host(HostRecord { strangers, ..host });
+        if let Some(host) = tx.state().host(self.host).filter(|host| host.strangers != unknown).cloned() {
+            tx.put_host(HostRecord { strangers: unknown, ..host });
         }
         acknowledged
     }
 }
 
-/// P14: only a report about the runner itself brings it back, not the host becoming reachable again.
-fn miss(tx: &mut Tx<'_>, runner: RunnerRecord) {
+/// Marks a runner as lost because the host's list lacks it. This replaces `HostUnreachable`, so that only a report about the runner clears
+/// the mark, not a lease renewal (rule P14).
+fn mark_not_listed(tx: &mut Tx<'_>, runner: RunnerRecord) {
     let lost = runner.lost.filter(|lost| *lost != Lost::HostUnreachable);
-    lose(tx, RunnerRecord { lost, ..runner }, Lost::NotListed);
+    mark_lost(tx, RunnerRecord { lost, ..runner }, Lost::NotListed);
 }
 
 /// Maximum runners in one hello: more than a host can run, and about as many as fit in an entry.
 pub const LISTED_MAX: usize = 65_536;
 
-/// Limit, per incarnation, on runners that a host reports and the cluster does not know (P14): as many as it may have been given after
-/// the restored state. Further ones are not shown, and keep running.
-const STRANGERS_MAX: u32 = 8192;
+/// The most unknown runners that are recorded for one host between recoveries (rule P14). That is as many as the lost entries may have
+/// given it. Further ones keep running, but are not shown.
+const UNKNOWN_RUNNERS_MAX: u32 = 8192;
 
 /// Maximum features per host.
 const FEATURES_MAX: usize = 64;
 
-/// Project in which runners show up that a host has and the cluster does not know.
+/// The project that holds runners that a host reports but the cluster does not know.
 pub(super) const ORPHANED: &str = "orphaned";
 
-/// P3: the host is ready from this entry on. P13 sets the initial lease: the only host's is unbounded; a host that returns after a fence
-/// kept its deadlines; nothing is known about a host forgotten in a recovery; a fresh boot has no runner that could lack a deadline.
+/// Gives the host a new host epoch, which begins with this entry (rule P3), and sets its lease (rule P13). The cluster's only host gets an
+/// unbounded lease. After a recovery the host must first confirm that its runners have deadlines. A fresh boot has no runner that could
+/// lack one. A host that returns after a fence keeps what it had.
 fn new_host_epoch(tx: &Tx<'_>, host: HostRecord, rebooted: bool) -> HostRecord {
     let cluster = tx.state().cluster();
     let fresh = rebooted || host.boot_id.is_empty();
@@ -227,7 +243,7 @@ fn new_host_epoch(tx: &Tx<'_>, host: HostRecord, rebooted: bool) -> HostRecord {
     }
 }
 
-/// A reboot that ended nothing needs no confirming.
+/// Clears the host's unconfirmed reboot if no runner waits for the confirmation.
 fn forget_settled_reboot(tx: &mut Tx<'_>, host: HostId) {
     let host = tx.state().host(host).filter(|host| host.rebooted.is_some()).cloned();
     if let Some(host) = host.filter(|host| reboot_waiting(tx.state(), host.id).is_empty()) {
@@ -235,8 +251,8 @@ fn forget_settled_reboot(tx: &mut Tx<'_>, host: HostId) {
     }
 }
 
-/// P8: two machines alternate under one identity; neither may get any more runners.
-fn cloned(tx: &mut Tx<'_>, host: HostRecord) -> HostRecord {
+/// Cordons a host whose identity two machines share, and emits an alert (rule P8).
+fn mark_cloned(tx: &mut Tx<'_>, host: HostRecord) -> HostRecord {
     tx.host_event(EventKind::SystemAlert, &host, &clone_message(&host));
     if !host.cordoned {
         tx.host_event(EventKind::HostCordoned, &host, "duplicate_host");
@@ -245,7 +261,7 @@ fn cloned(tx: &mut Tx<'_>, host: HostRecord) -> HostRecord {
 }
 
 fn refuse_clone(tx: &mut Tx<'_>, host: HostRecord) -> Reply {
-    let host = cloned(tx, host);
+    let host = mark_cloned(tx, host);
     let message = clone_message(&host);
     tx.put_host(host);
     let next = "give the copy an empty data directory and let it join with a new token";
@@ -256,25 +272,26 @@ fn clone_message(host: &HostRecord) -> String {
     format!("host {} has come back to an earlier boot: two machines share its identity", host.name)
 }
 
-/// P30: after a recovery hosts may have placements that are newer than what was saved.
+/// Adopts an epoch of a known runner that the host got in entries that a recovery has lost (rule P30).
 fn adopt_newer(tx: &mut Tx<'_>, host: HostId, observation: &Observation) {
     let state = tx.state();
     let (Some(runner), Some(host)) = (state.runner(observation.runner), state.host(host)) else { return };
     let newer = Some(observation.epoch) > runner.epoch;
-    // A runner that has ended here was restarted after the restored state.
-    let over = !runner.is_live() && observation.state.is_ended();
-    // A repeated report about a runner that has been placed since.
-    let told = Some(observation.epoch.incarnation) < runner.launched_in;
-    if !newer || observation.epoch.incarnation >= tx.epoch().incarnation || over || told {
+    // If the runner has ended both here and on the host, there is nothing to adopt. If it has ended only here, the lost entries restarted
+    // it.
+    let ended_on_both = !runner.is_live() && observation.state.is_ended();
+    // The runner has been placed again since the recovery, so this report is outdated.
+    let outdated = Some(observation.epoch.incarnation) < runner.launched_in;
+    if !newer || observation.epoch.incarnation >= tx.epoch().incarnation || ended_on_both || outdated {
         return;
     }
-    let revised = state.is_at(REVISED_SINCE);
-    // A host that has listed the runner since shows that it is alive: another host's report does not take it away from that host.
+    let is_version_6 = state.is_at(REVISED_SINCE);
+    // Another host has listed this runner since the recovery, so it is alive there and stays there.
     let elsewhere = runner.host != Some(host.id) && runner.state.is_placed() && runner.lost.is_none();
-    if revised && elsewhere {
+    if is_version_6 && elsewhere {
         return;
     }
-    let killed = revised && runner.marks.killed_in == Some(tx.epoch().incarnation);
+    let killed = is_version_6 && runner.marks.killed_in == Some(tx.epoch().incarnation);
     let free = state.live_runner_named(&runner.name).is_none_or(|other| other.id == runner.id);
     let name = format!("{ORPHANED}-{}", runner.id).parse().ok().filter(|_| !free);
     let runner = RunnerRecord {
@@ -293,7 +310,7 @@ fn adopt_newer(tx: &mut Tx<'_>, host: HostId, observation: &Observation) {
         settled: true,
         reason: String::new(),
         retry: runner.retry.clone().map(|retry| retry.placed(tx.now())),
-        // Another host may list a start that is newer still.
+        // Keep `killed_in`, because another host may list an even newer start that must be stopped too.
         marks: Marks { killed_in: runner.marks.killed_in, ..Marks::default() },
         ..runner.clone()
     };
@@ -301,8 +318,9 @@ fn adopt_newer(tx: &mut Tx<'_>, host: HostId, observation: &Observation) {
     tx.put_runner(runner);
 }
 
-/// P14: a live runner unknown to the cluster is shown, kept, and can be killed by an operator. Returns whether a runner was added.
-fn quarantine(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> bool {
+/// Records a live runner that the cluster does not know in the project `orphaned`, where an operator can see and kill it (rule P14).
+/// Returns whether it counts towards [`UNKNOWN_RUNNERS_MAX`].
+fn record_orphan(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> bool {
     let (Ok(project), Ok(name)) =
         (ORPHANED.parse::<ProjectName>(), format!("{ORPHANED}-{}", observation.runner).parse())
     else {
@@ -369,7 +387,7 @@ fn quarantine(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> bool 
     };
     tx.runner_event(EventKind::SystemAlert, &runner, "a host has a runner that the cluster does not know");
     tx.put_runner(runner);
-    // Earlier versions did not count them (P22).
+    // Clusters before version 6 do not count unknown runners (rule P22).
     tx.state().is_at(REVISED_SINCE)
 }
 

@@ -1,11 +1,13 @@
-//! A host renewed again (P7).
+//! The replicated command `HostReachable`, which the leader proposes when an unreachable host renews its lease again (rule P7 in
+//! docs/protocol.md). Its runners are then no longer shown as lost. A host epoch is the period from a host's admission until it reboots or
+//! is fenced. A fence declares the runners of a silent host dead.
 
-use super::host_unreachable::holder;
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
+use super::host_unreachable::host_with_epoch;
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
 use crate::event::EventKind;
 use crate::host::{HostLease, HostRecord, HostState};
 use crate::id::{Epoch, HostId};
-use crate::lifecycle::recover;
+use crate::lifecycle::clear_lost;
 use crate::reply::Reply;
 use crate::runner::Lost;
 use crate::tx::Tx;
@@ -17,30 +19,30 @@ pub struct HostReachable {
     pub host_epoch: Epoch,
 }
 
-impl Body for HostReachable {
+impl CommandHandler for HostReachable {
     const NAME: &'static str = "host_reachable";
-    const WHO: Who = Who::Cluster;
+    const ALLOWED_SENDERS: Senders = Senders::System;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let host = holder(tx, self.host, self.host_epoch)?;
+        let host = host_with_epoch(tx, self.host, self.host_epoch)?;
         if host.state == HostState::Unreachable {
             tx.host_event(EventKind::HostReady, &host, "");
             let since = tx.now();
-            let lease = widened(tx, host.lease);
+            let lease = with_maintenance_extension(tx, host.lease);
             tx.put_host(HostRecord { state: HostState::Ready, since, lease, ..host });
             let lost = tx.state().runners_on(self.host).filter(|r| r.lost == Some(Lost::HostUnreachable));
             let lost: Vec<_> = lost.cloned().collect();
             for runner in lost {
-                recover(tx, runner);
+                clear_lost(tx, runner);
             }
         }
         Ok(Success::done(Reply::Host(self.host)))
     }
 }
 
-/// P13: the lease that a host may be granted once it is reachable again, if maintenance is active. It received no grants while
-/// unresponsive, so maintenance that began meanwhile has not delayed its fence.
-pub(super) fn widened(tx: &Tx<'_>, lease: HostLease) -> HostLease {
+/// Adds the extension of a current cluster maintenance to the lease of a host that has become reachable (rule P13). This is not done
+/// earlier, because the host received no extension while it was silent, and its fence must not be delayed.
+pub(super) fn with_maintenance_extension(tx: &Tx<'_>, lease: HostLease) -> HostLease {
     if !tx.state().is_at(REVISED_SINCE) {
         return lease;
     }
@@ -54,7 +56,7 @@ mod tests {
     use crate::{EventKind, RunnerState, ShownState};
 
     #[test]
-    fn does_not_find_what_the_host_did_not_list() {
+    fn a_runner_missing_from_the_hosts_list_stays_lost() {
         let mut lab = Lab::new();
         let host = lab.host("a", 4);
         lab.create_project("web", 3).unwrap();
@@ -68,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn says_nothing_about_a_host_that_is_ready() {
+    fn emits_no_event_for_a_host_that_is_ready() {
         let mut lab = Lab::new();
         let host = lab.host("a", 4);
         lab.reachable(host).unwrap();

@@ -1,11 +1,13 @@
-//! The leader has had no renewal of a host for too long (P7).
+//! The replicated command `HostUnreachable`, which the leader proposes when a host has not renewed its lease in time (rule P7 in
+//! docs/protocol.md). A runner is lost while the cluster cannot tell whether it runs. A host epoch is the period from a host's admission
+//! until it reboots or is fenced. A fence is the later step that declares the host's runners dead.
 
 use super::report::known_host;
-use crate::command::{Body, CommandResult, Success, Who};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::host::{HostRecord, HostState};
 use crate::id::{Epoch, HostId};
-use crate::lifecycle::lose;
+use crate::lifecycle::mark_lost;
 use crate::reply::{Code, Rejected, Reply};
 use crate::runner::Lost;
 use crate::tx::Tx;
@@ -17,21 +19,21 @@ pub struct HostUnreachable {
     pub host_epoch: Epoch,
 }
 
-impl Body for HostUnreachable {
+impl CommandHandler for HostUnreachable {
     const NAME: &'static str = "host_unreachable";
-    const WHO: Who = Who::Cluster;
+    const ALLOWED_SENDERS: Senders = Senders::System;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let host = holder(tx, self.host, self.host_epoch)?;
+        let host = host_with_epoch(tx, self.host, self.host_epoch)?;
         if host.state == HostState::Ready {
-            show_unreachable(tx, host);
+            mark_unreachable(tx, host);
         }
         Ok(Success::done(Reply::Host(self.host)))
     }
 }
 
 /// The host, if it still holds this host epoch.
-pub(super) fn holder(tx: &Tx<'_>, id: HostId, host_epoch: Epoch) -> Result<HostRecord, Rejected> {
+pub(super) fn host_with_epoch(tx: &Tx<'_>, id: HostId, host_epoch: Epoch) -> Result<HostRecord, Rejected> {
     let host = known_host(tx, id)?;
     if host.host_epoch != Some(host_epoch) {
         let message = format!("host {} does not hold host epoch {host_epoch} any more", host.name);
@@ -41,14 +43,14 @@ pub(super) fn holder(tx: &Tx<'_>, id: HostId, host_epoch: Epoch) -> Result<HostR
 }
 
 /// Marks the host as unreachable and its runners as lost.
-pub(super) fn show_unreachable(tx: &mut Tx<'_>, host: HostRecord) {
+pub(super) fn mark_unreachable(tx: &mut Tx<'_>, host: HostRecord) {
     let id = host.id;
     tx.host_event(EventKind::HostUnreachable, &host, "");
     let since = tx.now();
     tx.put_host(HostRecord { state: HostState::Unreachable, since, ..host });
     let runners: Vec<_> = tx.state().runners_on(id).cloned().collect();
     for runner in runners {
-        lose(tx, runner, Lost::HostUnreachable);
+        mark_lost(tx, runner, Lost::HostUnreachable);
     }
 }
 

@@ -1,14 +1,15 @@
-//! The first entry of a cluster.
+//! The replicated command `InitCluster`, the first entry in a cluster's log. A key is identified by the hash of its SubjectPublicKeyInfo
+//! (`spki`).
 
 use std::sync::Arc;
 
 use super::finalize::check_new_enough;
 use crate::cluster::{ClockRecord, ClusterRecord, LeaseNumbers, NodeAddresses, NodeRecord, SecretBytes};
-use crate::command::{Body, CommandResult, Success, Who};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::id::{ClusterId, Incarnation, NodeId, TokenId, UserName};
 use crate::identity::{Actor, KeyRecord, SpkiHash, UserRecord};
-use crate::limits::bounded;
+use crate::limits::truncate_text;
 use crate::reply::{Code, Rejected, Reply};
 use crate::row::Row;
 use crate::time::Millis;
@@ -26,16 +27,17 @@ pub struct InitCluster {
     pub node_addresses: NodeAddresses,
     pub node_spki: SpkiHash,
     pub node_version: String,
-    /// P22: from the founding program: the cluster version of its entries, and the newest that it could apply.
+    /// The cluster version to begin with, which determines what entries do (rule P22 in docs/protocol.md). The next field is the newest
+    /// version that the first node supports.
     pub version: u32,
     pub node_max_version: u32,
     pub admin: UserName,
     pub admin_spki: SpkiHash,
 }
 
-impl Body for InitCluster {
+impl CommandHandler for InitCluster {
     const NAME: &'static str = "init_cluster";
-    const WHO: Who = Who::Cluster;
+    const ALLOWED_SENDERS: Senders = Senders::System;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         if let Some(cluster) = tx.state().cluster() {
@@ -71,7 +73,7 @@ impl Body for InitCluster {
             id: self.node,
             addresses: self.node_addresses.clone(),
             spki: self.node_spki,
-            version: bounded(&self.node_version),
+            version: truncate_text(&self.node_version),
             max_version: self.node_max_version,
             joined_at: now,
             removed: false,
@@ -130,13 +132,13 @@ mod tests {
     }
 
     #[test]
-    fn happens_once() {
+    fn a_second_init_is_refused() {
         let mut lab = Lab::new();
         assert_eq!(lab.system(init()).unwrap_err().code, Code::AlreadyInitialized);
     }
 
     #[test]
-    fn nothing_else_comes_before_it() {
+    fn other_commands_are_refused_before_init() {
         let mut lab = Lab::empty();
         assert_eq!(lab.create_project("web", 1).unwrap_err().code, Code::NotInitialized);
     }

@@ -1,29 +1,30 @@
-//! S2: fixes the point at which an epoch resumes the conversation, before its program starts.
+//! The replicated command `JoinSession` fixes a session's resume point: the position in the stored conversation from which a new epoch (one
+//! start of its runner) continues (rule S2 in docs/protocol.md). A node proposes it before the agent program starts.
 
 use uuid::Uuid;
 
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
 use crate::id::Epoch;
 use crate::reply::{Code, Rejected, Reply};
-use crate::session::{Joint, Point, known};
+use crate::session::{Joint, Point, known_session};
 use crate::tx::Tx;
 
-/// The first one for an epoch counts.
+/// Sets the resume point. Only the first command for an epoch has an effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinSession {
     pub session: Uuid,
     pub epoch: Epoch,
-    /// The end of what a majority of the stores has.
+    /// The end of the conversation that a majority of the nodes has stored.
     pub after: Option<Point>,
 }
 
-impl Body for JoinSession {
+impl CommandHandler for JoinSession {
     const NAME: &'static str = "join_session";
-    const WHO: Who = Who::Nodes;
-    const SINCE: u32 = REVISED_SINCE;
+    const ALLOWED_SENDERS: Senders = Senders::Nodes;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let mut session = known(tx.state(), self.session)?.clone();
+        let mut session = known_session(tx.state(), self.session)?.clone();
         let owner = session.owner(tx.state()).filter(|owner| owner.epoch == Some(self.epoch));
         let Some(host) = owner.and_then(|owner| owner.host) else {
             return Err(Rejected::new(Code::Fenced, format!("epoch {} is over", self.epoch), ""));

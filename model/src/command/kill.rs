@@ -1,14 +1,19 @@
-//! `stratavore kill`: only requests a stop; a runner ends when its host reports so (P15).
+//! The replicated command `Kill`, behind `stratavore kill`. For a running runner it only requests the stop; the runner ends when its host
+//! reports that (rule P15 in docs/protocol.md).
+//!
+//! A runner is lost while the cluster cannot tell whether it runs. An ended runner is settled once it is proven that none of its processes
+//! is left. Cluster version 6 fixed bugs of the first release; until an operator raises a cluster to that version, the old behaviour stays,
+//! so that old and new nodes apply entries identically.
 
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
-use crate::end::before;
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
+use crate::end::version_5;
 use crate::id::ProjectName;
-use crate::lifecycle::{After, CLOSED_WHILE_LOST, End, KILLED, ask_to_stop, conclude};
+use crate::lifecycle::{AfterStop, CLOSED_WHILE_LOST, End, KILLED, ask_to_stop, end_epoch};
 use crate::limits::KILLED_MAX;
 use crate::query::{known_project, resolve_runner};
 use crate::reply::{Code, Rejected};
@@ -18,7 +23,7 @@ use crate::runner::{Marks, RunnerRecord, RunnerState, Want};
 use crate::state::State;
 use crate::tx::Tx;
 
-/// Which runners.
+/// Which runners to kill.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub enum Selector {
     /// Ids, unique id prefixes or names; all must resolve.
@@ -33,13 +38,13 @@ pub enum Selector {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Kill {
     pub selector: Selector,
-    /// Straight to KILL; on a lost runner: close the record, its processes die when the host returns.
+    /// Send SIGKILL without a grace period. A lost runner is recorded as ended at once, and its processes are killed when its host returns.
     pub force: bool,
 }
 
-impl Body for Kill {
+impl CommandHandler for Kill {
     const NAME: &'static str = "kill";
-    const WHO: Who = Who::People;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
@@ -52,9 +57,9 @@ impl Body for Kill {
         }
     }
 
-    fn tell(&self, audit: &mut Arguments) {
+    fn audit_arguments(&self, audit: &mut Arguments) {
         match &self.selector {
-            Selector::Runners(runners) => audit.words("runner", runners),
+            Selector::Runners(runners) => audit.add_quoted("runner", runners),
             Selector::Project(project) => audit.add("project", project),
             Selector::All => audit.add("runner", "all"),
         }
@@ -79,12 +84,12 @@ impl Kill {
                 let roles = Roles::of(state, tx.actor);
                 let own =
                     state.runners().filter(|runner| roles.has(UserRole::Developer, Some(&runner.project)));
-                those_that_go_on(state, own)
+                collect_killable(state, own)
             }
             Selector::Project(project) => {
                 known_project(state, project)?;
                 let of_project = state.runners().filter(|runner| runner.project == *project);
-                those_that_go_on(state, of_project)
+                collect_killable(state, of_project)
             }
             Selector::Runners(names) => {
                 if names.is_empty() {
@@ -94,7 +99,7 @@ impl Kill {
                 let mut runners = BTreeMap::new();
                 for name in names {
                     let runner = resolve_runner(state, name)?;
-                    if !goes_on(runner) {
+                    if !is_killable(runner) {
                         return Err(ended(runner));
                     }
                     runners.insert(runner.id, runner.clone());
@@ -106,13 +111,14 @@ impl Kill {
 
     fn stop(&self, tx: &mut Tx<'_>, runner: RunnerRecord) {
         if !tx.state().is_at(REVISED_SINCE) {
-            return before::kill(tx, runner, self.force);
+            return version_5::kill(tx, runner, self.force);
         }
         let ended = |state, reason: &str, settled| End { state, exit: None, reason: reason.into(), settled };
-        // P30: a host that has not listed yet may have the runner, and must then stop it.
+        // After a restore, a host that has not reported its runners yet may be running this one. `killed_in` makes that host stop it
+        // (rule P30).
         let unlisted = tx.state().unlisted_hosts().len() > 0;
         let killed_in = unlisted.then(|| tx.state().incarnation()).or(runner.marks.killed_in);
-        let asked = RunnerRecord {
+        let killed = RunnerRecord {
             want: Want::Stop { force: self.force },
             restart_wanted: false,
             stop_request_id: tx.request_id.or(runner.stop_request_id),
@@ -121,29 +127,29 @@ impl Kill {
         };
         if !runner.is_live() {
             // The runner was waiting for its last start's leftover processes to exit, and is now not restarted.
-            tx.put_runner(RunnerRecord { retry: asked.retry.clone().map(Retry::by_hand), ..asked });
+            tx.put_runner(RunnerRecord { retry: killed.retry.clone().map(Retry::reset_counts), ..killed });
         } else if runner.state == RunnerState::Pending {
-            conclude(tx, asked, ended(RunnerState::Terminated, KILLED, true));
+            end_epoch(tx, killed, ended(RunnerState::Terminated, KILLED, true));
         } else if runner.lost.is_some() && self.force {
-            // P15: the record closes; any remaining processes are told to stop when the host returns.
-            conclude(tx, asked, ended(RunnerState::Failed, CLOSED_WHILE_LOST, false));
+            // End the runner without proof. Its host is told to stop any remaining processes when it returns (rule P15).
+            end_epoch(tx, killed, ended(RunnerState::Failed, CLOSED_WHILE_LOST, false));
         } else {
-            let runner = RunnerRecord { marks: asked.marks, ..runner };
+            let runner = RunnerRecord { marks: killed.marks, ..runner };
             if unlisted {
-                // Also when the backup had it stopping already.
+                // Store `killed_in` here, because `ask_to_stop` writes nothing if the runner was already stopping.
                 tx.put_runner(runner.clone());
             }
-            ask_to_stop(tx, runner, self.force, After::End);
+            ask_to_stop(tx, runner, self.force, AfterStop::End);
         }
     }
 }
 
-fn those_that_go_on<'a>(
+fn collect_killable<'a>(
     state: &State,
     runners: impl Iterator<Item = &'a RunnerRecord>,
 ) -> Result<Vec<RunnerRecord>, Rejected> {
     let max = if state.is_at(REVISED_SINCE) { KILLED_MAX } else { usize::MAX };
-    let mut runners = runners.filter(|runner| goes_on(runner));
+    let mut runners = runners.filter(|runner| is_killable(runner));
     let some: Vec<_> = runners.by_ref().take(max).collect();
     if runners.next().is_some() {
         let message = format!("one request kills at most {KILLED_MAX} runners");
@@ -154,7 +160,7 @@ fn those_that_go_on<'a>(
 }
 
 /// The runner has not ended, or only waits for its last start's processes to exit before it restarts.
-const fn goes_on(runner: &RunnerRecord) -> bool {
+const fn is_killable(runner: &RunnerRecord) -> bool {
     runner.is_live() || runner.restart_wanted
 }
 
@@ -183,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pending_one_ends_at_once_and_frees_its_quota_place() {
+    fn a_pending_runner_ends_at_once_and_frees_its_quota_place() {
         let mut lab = Lab::new();
         lab.create_project("web", 1).unwrap();
         let runners = lab.launch("web", 2);
@@ -193,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_running_one_is_asked_and_force_escalates_once() {
+    fn a_running_runner_is_asked_to_stop_and_force_escalates_once() {
         let (mut lab, host, runner) = running();
         lab.kill(&[runner], false).unwrap();
         lab.kill(&[runner], false).unwrap();
@@ -206,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn forcing_a_lost_one_closes_the_record_and_its_host_still_owes_the_end() {
+    fn force_ends_a_lost_runner_but_its_host_must_still_confirm() {
         let (mut lab, host, runner) = running();
         let epoch = lab.state.runner(runner).unwrap().epoch.unwrap();
         lab.unreachable(host).unwrap();
@@ -237,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ended_or_unknown_one_is_refused_whole() {
+    fn naming_an_ended_or_unknown_runner_refuses_the_whole_kill() {
         let (mut lab, _, runner) = running();
         let dead = lab.launch("web", 1)[0];
         lab.kill(&[dead], false).unwrap();

@@ -1,9 +1,9 @@
-//! `stratavore hosts label`.
+//! The replicated command `LabelHost`, behind `stratavore hosts label`.
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, CommandResult, Growth, Success, Who, hash};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::host::Labels;
 use crate::limits::check_labels;
@@ -19,23 +19,23 @@ pub struct LabelHost {
     pub remove: Vec<String>,
 }
 
-impl Body for LabelHost {
+impl CommandHandler for LabelHost {
     const NAME: &'static str = "label_host";
-    const WHO: Who = Who::People;
-    const GROWTH: Growth = Growth::Optional;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
+    const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
     }
 
-    fn tell(&self, audit: &mut Arguments) {
-        audit.words("host", [&self.host]);
-        audit.words("set", self.set.iter().map(|(key, value)| [key, "=", value].concat()));
-        audit.words("remove", &self.remove);
+    fn audit_arguments(&self, audit: &mut Arguments) {
+        audit.add_quoted("host", [&self.host]);
+        audit.add_quoted("set", self.set.iter().map(|(key, value)| [key, "=", value].concat()));
+        audit.add_quoted("remove", &self.remove);
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        // The only clone of the record: farms that label their hosts by measurements send this command a lot.
+        // Clone the row only this once: clusters that label their hosts by measurements send this command very often.
         let mut host = resolve_host(tx.state(), &self.host)?.clone();
         let id = host.id;
         let mut changed = false;
@@ -52,7 +52,7 @@ impl Body for LabelHost {
         }
         check_labels("set", &host.labels)?;
         if changed {
-            tx.host_event(EventKind::HostLabeled, &host, &in_words(&host.labels));
+            tx.host_event(EventKind::HostLabeled, &host, &format_labels(&host.labels));
             tx.put_host(host);
         }
         Ok(Success::host(id))
@@ -60,7 +60,7 @@ impl Body for LabelHost {
 }
 
 /// Comma-separated `key=value` pairs.
-fn in_words(labels: &Labels) -> String {
+fn format_labels(labels: &Labels) -> String {
     let mut text = String::with_capacity(labels.iter().map(|(key, value)| key.len() + value.len() + 2).sum());
     for (key, value) in labels {
         if !text.is_empty() {

@@ -1,14 +1,20 @@
-//! A renewal reported that every shim of a host enforces its own deadline (P13).
+//! The replicated command `LeaseBounded` records that all runners of a host have their normal deadlines, at which they stop without contact
+//! (rule P13 in docs/protocol.md). The leader proposes it when a lease renewal confirms this. It is needed after the host was the cluster's
+//! only one and had no deadlines, and after cluster maintenance has extended (widened) them.
+//!
+//! A fence is the leader's declaration that runners on a silent host are dead, so that they may start elsewhere; it is said to cover those
+//! runners. A host epoch is the period from a host's admission until it reboots or is fenced. A shim is the process on a host that
+//! supervises one runner and kills it at its deadline.
 
-use super::host_unreachable::holder;
-use crate::command::{Body, CommandResult, Success, Who};
+use super::host_unreachable::host_with_epoch;
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::host::{HostLease, HostRecord, LeaseBound};
 use crate::id::{Epoch, HostId};
 use crate::reply::{Code, Rejected, Reply};
 use crate::tx::Tx;
 
-/// From here on the host can be fenced; outside maintenance, after just the holds.
+/// Allows the host to be fenced and, outside maintenance, drops the extension that a fence would have to wait for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaseBounded {
     pub host: HostId,
@@ -17,13 +23,13 @@ pub struct LeaseBounded {
     pub maintenance: u64,
 }
 
-impl Body for LeaseBounded {
+impl CommandHandler for LeaseBounded {
     const NAME: &'static str = "lease_bounded";
-    const WHO: Who = Who::Cluster;
+    const ALLOWED_SENDERS: Senders = Senders::System;
     const NEEDS_TERM: bool = true;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let host = holder(tx, self.host, self.host_epoch)?;
+        let host = host_with_epoch(tx, self.host, self.host_epoch)?;
         if host.lease.bound == LeaseBound::Unbounded {
             let message = format!("host {} is the only one, its lease is unbounded", host.name);
             return Err(Rejected::new(Code::LeaseUnbounded, message, "let a second host join first"));
@@ -34,7 +40,7 @@ impl Body for LeaseBounded {
                 format!("maintenance was set in entry {newest}, after host {} had narrowed", host.name);
             return Err(Rejected::new(Code::Fenced, message, "the leader looks again by itself"));
         }
-        // During maintenance, extended grants are issued, and honoured until it ends.
+        // While maintenance lasts the host keeps getting extended leases, so the extension stays.
         let widened_ms = tx.state().cluster().map_or(0, |cluster| cluster.widening(tx.now()));
         let widened_ms = if widened_ms > 0 { host.lease.widened_ms.max(widened_ms) } else { 0 };
         let lease = HostLease { bound: LeaseBound::Bounded, widened_ms, ..host.lease };
@@ -76,7 +82,7 @@ mod tests {
         assert_eq!((bound(&lab, first), bound(&lab, second)), (LeaseBound::Bounding, LeaseBound::Bounded));
         assert!(grant_terms(&lab.state, first).unwrap().lower);
         assert_eq!(lab.fence(first, u64::MAX, &[runner]).unwrap_err().code, Code::LeaseUnbounded);
-        // A reconnect keeps the host epoch, and what is not known about it.
+        // Reconnecting does not confirm the deadlines.
         let epoch = lab.state.runner(runner).unwrap().epoch.unwrap();
         lab.connect(first, "boot-a", 2, vec![lab.observed(runner, epoch, 1, crate::RunnerState::Running)]);
         assert_eq!(bound(&lab, first), LeaseBound::Bounding);
@@ -90,10 +96,10 @@ mod tests {
     }
 
     #[test]
-    fn p13_whoever_is_alone_again_is_unbounded_again() {
+    fn p13_the_last_remaining_host_is_unbounded_again() {
         let mut lab = Lab::new();
         let (a, _) = lab.two_hosts(4);
-        // The lease of the host that connected second is bounded.
+        // Confirm the deadlines of the first host, which had none while it was alone.
         lab.lease_bounded(a).unwrap();
         assert_eq!(bound(&lab, a), LeaseBound::Bounded);
         lab.user(Command::RemoveHost(RemoveHost { host: "b".into(), force: false })).unwrap();

@@ -1,7 +1,11 @@
-//! One file per command: its fields, who may ask for it, what it does, its line in the audit chain, its tests.
-//! Its form in the log is a line in `raft/src/record/commands.rs`.
+//! The commands, which are the only way to change the replicated state. Each has its own file, and implements [`CommandHandler`] there. Its
+//! encoding in the Raft log is in `raft/src/record/commands.rs`.
+//!
+//! The cluster version determines which commands exist and what they do; an operator raises it after upgrading all nodes. The cluster
+//! remembers each recent request id with its reply in a dedup row, so that a retried request takes effect only once. The audit chain is the
+//! event log with each event hashed together with the previous one, which makes tampering detectable.
 
-// Not declared by `commands!`: rustfmt does not follow a macro into files.
+// The `commands!` macro does not declare these, because rustfmt would then not find their files.
 mod add_channel;
 mod add_policy;
 mod admit_device;
@@ -95,81 +99,83 @@ use crate::identity::Actor;
 use crate::reply::{Code, Rejected, Reply};
 use crate::tx::Tx;
 
-/// The interface that apply needs from a command. Append only: an old command's behaviour never changes (P22).
-pub(crate) trait Body {
-    /// In logs, metrics and the audit chain.
+/// What every command implements. The behaviour of a released command must never change, since nodes replay old entries (rule P22 in
+/// docs/protocol.md).
+pub(crate) trait CommandHandler {
+    /// The command's name in logs, metrics and the audit chain.
     const NAME: &'static str;
-    const WHO: Who;
-    /// P22: the first cluster version in which it may be applied.
-    const SINCE: u32 = FIRST_RELEASE;
-    /// P7: only the leader's loops decide it, so it counts in the term in which it was decided and in no other.
+    const ALLOWED_SENDERS: Senders;
+    /// The first cluster version in which it may be applied (rule P22).
+    const MIN_CLUSTER_VERSION: u32 = FIRST_RELEASE;
+    /// Whether this is a decision of the leader that is valid only in the Raft term in which it was made (rule P7).
     const NEEDS_TERM: bool = false;
-    const GROWTH: Growth = Growth::Needed;
+    const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::Never;
 
-    fn may(&self, actor: &Actor) -> bool {
-        Self::WHO.includes(actor)
+    fn is_allowed_for(&self, actor: &Actor) -> bool {
+        Self::ALLOWED_SENDERS.includes(actor)
     }
 
-    /// P25: for commands that users send with a request id, the [`hash`] of the payload that a retry must repeat. Excludes ids generated
-    /// by the API node, which differ in each attempt.
+    /// For a command that users send with a request id, the [`hash`] of the content that a retry must repeat (rule P25). It leaves out ids
+    /// that the receiving node generates, since they differ in each attempt.
     fn payload_hash(&self) -> Option<[u8; 32]> {
         None
     }
 
-    /// The project that a refusal concerns.
+    /// The project to name in the audit event if the command emits no event of its own, as when it is refused.
     fn project(&self) -> Option<&ProjectName> {
         None
     }
 
-    /// Writes the command's arguments for the audit chain, if people can request it. Never secrets, nor keys, which mean nothing to a
-    /// reader.
-    fn tell(&self, _: &mut Arguments) {}
+    /// Writes the command's arguments for the audit chain, if users can send it. It must not write secrets, nor keys, which mean nothing to
+    /// a reader.
+    fn audit_arguments(&self, _: &mut Arguments) {}
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult;
 }
 
-/// Whose a command is.
+/// Who may send a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Who {
-    /// Users may send every command meant for them; the cluster sends some of these itself.
-    People,
-    /// The leader's loops.
-    Cluster,
-    /// Sent by a node on behalf of a caller that is not registered yet.
+pub(crate) enum Senders {
+    /// Users, and the cluster itself.
+    Users,
+    /// Only the cluster itself, usually a background task of the leader.
+    System,
+    /// Nodes, for example on behalf of a caller that is not registered yet, and the cluster itself.
     Nodes,
-    /// [`Body::may`] inspects the content: hosts and nodes may only report about themselves (P18).
-    ByContent,
+    /// The command overrides [`CommandHandler::is_allowed_for`], for example so that a host can report only about itself (rule P18).
+    Custom,
 }
 
-impl Who {
+impl Senders {
     pub(crate) const fn includes(self, actor: &Actor) -> bool {
         match self {
-            Self::People => matches!(actor, Actor::User(_) | Actor::System),
-            Self::Cluster => matches!(actor, Actor::System),
+            Self::Users => matches!(actor, Actor::User(_) | Actor::System),
+            Self::System => matches!(actor, Actor::System),
             Self::Nodes => matches!(actor, Actor::Node(_) | Actor::System),
-            Self::ByContent => false,
+            Self::Custom => false,
         }
     }
 }
 
-/// P26: how a command grows the backlog of events that await export from the cluster.
+/// When a command is refused because too many events await export to Postgres or RabbitMQ (rule P26).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Growth {
-    /// Ends, host reports, and remedies: always accepted.
-    Needed,
-    /// A new request other than a start.
-    Optional,
-    /// A start, which produces events for as long as the runner runs.
-    Start,
+pub(crate) enum BacklogRefusal {
+    /// Never. This is for commands that end runners, carry hosts' reports or help to repair the cluster.
+    Never,
+    /// When the backlog of events is full. This is for new requests other than starts.
+    WhenFull,
+    /// When the backlog is three quarters full if a user sends it, and otherwise when it is full. This is for starts, which cause events
+    /// for as long as the runner runs.
+    WhenNearlyFull,
 }
 
-/// What a variant holds.
+/// The type in a command's variant: the command itself, or a `Box` of it.
 macro_rules! content {
     ($name:ident) => { $name };
     ($name:ident $pointer:ident) => { $pointer<$name> };
 }
 
-/// Defines the enum of all commands, and dispatches each to its own [`Body`].
+/// Defines the enum of all commands, and dispatches each to its own [`CommandHandler`].
 macro_rules! commands {
     ($($module:ident::$name:ident $(in $pointer:ident)?,)*) => {
         $(pub use $module::$name;)*
@@ -199,7 +205,7 @@ macro_rules! commands {
             #[must_use]
             pub const fn since(&self) -> u32 {
                 match self {
-                    $(Self::$name(_) => $name::SINCE,)*
+                    $(Self::$name(_) => $name::MIN_CLUSTER_VERSION,)*
                     Self::Batch(_) => FIRST_RELEASE,
                 }
             }
@@ -211,17 +217,17 @@ macro_rules! commands {
                 }
             }
 
-            pub(crate) const fn growth(&self) -> Growth {
+            pub(crate) const fn backlog_refusal(&self) -> BacklogRefusal {
                 match self {
-                    $(Self::$name(_) => $name::GROWTH,)*
-                    Self::Batch(_) => Growth::Needed,
+                    $(Self::$name(_) => $name::BACKLOG_REFUSAL,)*
+                    Self::Batch(_) => BacklogRefusal::Never,
                 }
             }
 
-            pub(crate) fn may(&self, actor: &Actor) -> bool {
+            pub(crate) fn is_allowed_for(&self, actor: &Actor) -> bool {
                 match self {
-                    $(Self::$name(command) => command.may(actor),)*
-                    // Only a batch's entries act, and each is authorized separately; a nested batch is never allowed.
+                    $(Self::$name(command) => command.is_allowed_for(actor),)*
+                    // A batch itself is never authorized, only each of its entries. So a nested batch is refused.
                     Self::Batch(_) => false,
                 }
             }
@@ -240,9 +246,9 @@ macro_rules! commands {
                 }
             }
 
-            pub(crate) fn tell(&self, audit: &mut Arguments) {
+            pub(crate) fn audit_arguments(&self, audit: &mut Arguments) {
                 match self {
-                    $(Self::$name(command) => command.tell(audit),)*
+                    $(Self::$name(command) => command.audit_arguments(audit),)*
                     Self::Batch(_) => {}
                 }
             }
@@ -355,35 +361,37 @@ pub use reserve_node::RESERVED_MAX;
 pub(crate) use reserve_node::is_reserved;
 pub use trim::{ENDED_KEPT, EventRetention};
 
-/// P22: the newest cluster version that this program applies.
+/// The newest cluster version that this program applies (rule P22).
+// RENAME: NEWEST_CLUSTER_VERSION
 pub const COMMAND_VERSION: u32 = 6;
 
 /// The cluster version of the first release: nothing older was ever stored.
 pub const FIRST_RELEASE: u32 = 5;
 
-/// The first cluster version in which apply corrects the first release's bugs. Until the operator finalizes it, members of both releases
-/// apply entries identically.
+/// The cluster version that fixes bugs of the first release. Until an operator raises a cluster to it, commands keep their old behaviour,
+/// so that nodes of both releases apply entries identically.
+// RENAME: VERSION_6
 pub const REVISED_SINCE: u32 = 6;
 
-/// Maximum entries per batch: the replies and rows of one log entry fit comfortably in one write batch.
+/// The most entries per batch, so that the rows of one log entry make a database write of moderate size.
 pub const BATCH_MAX: usize = 1024;
 
-/// P25: the hash of a command's name and payload.
-pub(crate) fn hash<C: Body>(payload: &impl Serialize) -> Option<[u8; 32]> {
+/// The hash of a command's name and payload (rule P25).
+pub(crate) fn hash<C: CommandHandler>(payload: &impl Serialize) -> Option<[u8; 32]> {
     Some(canonical::hash(&(C::NAME, payload)))
 }
 
-/// The result of a successful command: the reply, and its short form for P25.
+/// The result of a successful command: the reply, and the short form of it that is remembered for retries (rule P25).
 pub(crate) struct Success {
     pub(crate) reply: Reply,
     pub(crate) stored: StoredReply,
 }
 
-/// A refusal, or what happened.
+/// What a command's `apply` returns.
 pub(crate) type CommandResult = Result<Success, Rejected>;
 
 impl Success {
-    /// An answer that a retry gets as plain `Done`, or that no retry asks for.
+    /// A success for which a retry gets a plain `Done`. Commands that have no request id use it with any reply.
     pub(crate) const fn done(reply: Reply) -> Self {
         Self { reply, stored: StoredReply::Done }
     }
@@ -401,19 +409,19 @@ impl Success {
     }
 
     pub(crate) fn launched(runners: Vec<RunnerId>, queued: String) -> Self {
-        let (kept, count) = kept(&runners);
+        let (kept, count) = ids_to_store(&runners);
         let stored = StoredReply::Launched { runners: kept, count, queued: queued.clone() };
         Self { reply: Reply::Launched { runners, queued }, stored }
     }
 
     pub(crate) fn stopping(runners: Vec<RunnerId>) -> Self {
-        let (kept, count) = kept(&runners);
+        let (kept, count) = ids_to_store(&runners);
         Self { reply: Reply::Stopping { runners }, stored: StoredReply::Stopping { runners: kept, count } }
     }
 }
 
 /// The ids that a dedup row keeps, and how many there are.
-fn kept(runners: &[RunnerId]) -> (Vec<RunnerId>, u32) {
+fn ids_to_store(runners: &[RunnerId]) -> (Vec<RunnerId>, u32) {
     let count = u32::try_from(runners.len()).unwrap_or(u32::MAX);
     let kept = if runners.len() <= RUNNERS_KEPT { runners.to_vec() } else { Vec::new() };
     (kept, count)

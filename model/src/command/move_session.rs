@@ -1,4 +1,5 @@
-//! `stratavore move`: the same runner, with a new epoch on another host.
+//! The replicated command `MoveSession`, behind `stratavore move`. It stops a session's runner so that the same runner starts again on
+//! another host.
 
 use std::sync::Arc;
 
@@ -6,16 +7,16 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use crate::audit::Arguments;
-use crate::command::{Body, CommandResult, Growth, REVISED_SINCE, Success, Who, hash};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
 use crate::event::EventKind;
-use crate::lifecycle::{After, ask_to_stop};
+use crate::lifecycle::{AfterStop, ask_to_stop};
 use crate::query::resolve_host;
 use crate::reply::{Code, Rejected, Reply};
 use crate::runner::Want;
-use crate::session::{known, owner};
+use crate::session::{known_session, owner};
 use crate::tx::Tx;
 
-/// Stops a live session, to resume it on a host.
+/// Moves a live session to `host`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct MoveSession {
     pub session: Uuid,
@@ -23,27 +24,27 @@ pub struct MoveSession {
     pub host: String,
 }
 
-impl Body for MoveSession {
+impl CommandHandler for MoveSession {
     const NAME: &'static str = "move_session";
-    const WHO: Who = Who::People;
-    const SINCE: u32 = REVISED_SINCE;
-    const GROWTH: Growth = Growth::Start;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenNearlyFull;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
     }
 
-    fn tell(&self, audit: &mut Arguments) {
+    fn audit_arguments(&self, audit: &mut Arguments) {
         audit.add("session", self.session);
-        audit.words("host", [&self.host]);
+        audit.add_quoted("host", [&self.host]);
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let state = tx.state();
-        let mut session = known(state, self.session)?.clone();
+        let mut session = known_session(state, self.session)?.clone();
         let host = resolve_host(state, &self.host)?;
         if session.shown_state(state) == "lost" {
-            session.check_rests(state)?;
+            session.check_no_owner(state)?;
         }
         let owner = session.owner(state).filter(|owner| owner.want == Want::Run || owner.restart_wanted);
         let Some(mut runner) = owner.cloned() else {
@@ -68,7 +69,7 @@ impl Body for MoveSession {
         tx.session_event(EventKind::SessionMoved, &session);
         tx.put(session.into());
         if runner.state.is_placed() {
-            ask_to_stop(tx, runner, false, After::Move);
+            ask_to_stop(tx, runner, false, AfterStop::Move);
         }
         Ok(Success::done(Reply::Done))
     }

@@ -1,26 +1,27 @@
-//! Records the leader's delivery progress for a channel.
+//! The replicated command `NoteDelivery` records how far the leader has delivered the event log to a notification channel. A channel is one
+//! person's way of being notified, such as a webhook or an e-mail address.
 
 use crate::channel::{Cursor, Failure};
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
 use crate::reply::Reply;
 use crate::tx::Tx;
 
-/// Causes no event, which would have to be delivered in turn. May be applied twice.
+/// This emits no event, because that event would have to be delivered in turn. It is safe to apply twice.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NoteDelivery {
     pub channel: String,
     pub done: Cursor,
     pub sending: Option<Cursor>,
-    /// A delivered message advanced the cursor to `done`.
+    /// Whether the cursor moved to `done` because a message was delivered, rather than because events were skipped.
     pub delivered: bool,
     /// Why the last attempt failed; empty = it did not.
     pub failure: String,
 }
 
-impl Body for NoteDelivery {
+impl CommandHandler for NoteDelivery {
     const NAME: &'static str = "note_delivery";
-    const WHO: Who = Who::Cluster;
-    const SINCE: u32 = REVISED_SINCE;
+    const ALLOWED_SENDERS: Senders = Senders::System;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
     const NEEDS_TERM: bool = true;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {

@@ -1,29 +1,32 @@
-//! An unknown host presents a certificate of this cluster: it joined after the restored state (P30).
+//! The replicated command `NoteForgotten` records a forgotten host: one that joined after the backup from which the cluster was restored
+//! (rule P30 in docs/protocol.md). A node proposes it when an unknown host presents a certificate of this cluster. A key is identified by
+//! the hash of its SubjectPublicKeyInfo (`spki`).
 
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
 use crate::event::EventKind;
 use crate::host::HostRecord;
 use crate::id::{HostId, HostName, IdError};
 use crate::identity::SpkiHash;
-use crate::lease::follow_host_count;
+use crate::lease::update_sole_host_lease;
 use crate::reply::{Rejected, Reply};
 use crate::tx::Tx;
 
-/// Does not admit the host. It keeps running its runners, so any runner that may be there waits until the host has rejoined and listed.
+/// Records the host without admitting it. The host may still run runners, so those from before the restore are not placed until it has
+/// joined again and sent its list of runners.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NoteForgotten {
-    /// As its certificate says.
+    /// The host's id, from its certificate.
     pub host: HostId,
     pub spki: SpkiHash,
 }
 
-impl Body for NoteForgotten {
+impl CommandHandler for NoteForgotten {
     const NAME: &'static str = "note_forgotten";
-    const WHO: Who = Who::Nodes;
-    const SINCE: u32 = REVISED_SINCE;
+    const ALLOWED_SENDERS: Senders = Senders::Nodes;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        // A node that lags behind refuses hosts that are known here.
+        // The proposing node may have lagged behind, and the host may be known after all.
         if !tx.state().has_forgotten(self.host, &self.spki) {
             return Ok(Success::done(Reply::Done));
         }
@@ -32,12 +35,12 @@ impl Body for NoteForgotten {
         let host = HostRecord::new(self.host, name, self.spki, ttl_ms, tx.now());
         tx.host_event(EventKind::SystemAlert, &host, "this host joined in history that is lost");
         tx.put_host(HostRecord { unlisted: true, ..host });
-        follow_host_count(tx);
+        update_sole_host_lease(tx);
         Ok(Success::done(Reply::Host(self.host)))
     }
 }
 
-/// The host's name in lists. Another host that already has that name must not keep this one from being waited for.
+/// Finds an unused name for the host. A name clash must not keep it from being recorded.
 fn free_name(tx: &Tx<'_>, host: HostId) -> Result<HostName, IdError> {
     let mut name: HostName = format!("forgotten-{host}").parse()?;
     for number in 2.. {
@@ -70,7 +73,7 @@ mod tests {
         lab.as_node(Command::NoteForgotten(NoteForgotten { host, spki }))
     }
 
-    /// One host has listed, the backup has a runner waiting, and a host that joined later has shown itself.
+    /// A restored cluster with a pending runner, one known host that has sent its list, and one forgotten host.
     fn restored() -> (Lab, HostId, HostId, RunnerId) {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
@@ -107,14 +110,14 @@ mod tests {
             (record.host, record.epoch, record.state),
             (Some(host), Some(epoch), RunnerState::Running)
         );
-        // P13: after the restored state it may have been the only host.
+        // The host may have been the only one, whose runners have no deadlines, so it cannot be fenced until it confirms them (rule P13).
         assert_eq!(lab.fence(host, HOLD_WAITED, &[runner]).unwrap_err().code, Code::LeaseUnbounded);
         lab.lease_bounded(host).unwrap();
         lab.fence(host, HOLD_WAITED, &[runner]).unwrap();
     }
 
     #[test]
-    fn p30_an_operator_may_vouch_for_it_and_only_its_key_takes_its_place() {
+    fn p30_a_forgotten_host_can_be_declared_dead_and_rejoins_only_with_its_key() {
         let (mut lab, known, host, runner) = restored();
         assert_eq!(join_again(&mut lab, host, [91; 32], "b").unwrap_err().code, Code::IdTaken);
         let name = format!("forgotten-{host}");
@@ -137,16 +140,16 @@ mod tests {
     }
 
     #[test]
-    fn p30_only_who_is_really_forgotten_is_noted() {
+    fn p30_only_unknown_hosts_after_a_restore_are_recorded() {
         let mut lab = Lab::new();
         let known = lab.host("a", 4);
         let spki = lab.state.host(known).unwrap().spki;
-        let (stranger, removed) = (lab.fresh_host_id(), lab.fresh_host_id());
-        note(&mut lab, stranger, KEY).unwrap();
+        let (unknown_host, removed) = (lab.fresh_host_id(), lab.fresh_host_id());
+        note(&mut lab, unknown_host, KEY).unwrap();
         assert_eq!(lab.state.hosts().len(), 1, "nothing was lost");
         raise(&mut lab);
         lab.system(Command::CutKeys(CutKeys { keys: vec![([92; 32], Actor::Host(removed))] })).unwrap();
-        for (host, spki) in [(known, spki), (known, KEY), (stranger, spki), (removed, [92; 32])] {
+        for (host, spki) in [(known, spki), (known, KEY), (unknown_host, spki), (removed, [92; 32])] {
             note(&mut lab, host, spki).unwrap();
         }
         assert_eq!(lab.state.hosts().len(), 1, "known here, or removed");
@@ -160,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn p22_before_version_6_nobody_is_noted() {
+    fn p22_the_command_needs_version_6() {
         let mut lab = founded_at(REVISED_SINCE - 1);
         raise(&mut lab);
         let host = lab.fresh_host_id();

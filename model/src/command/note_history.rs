@@ -1,6 +1,8 @@
-//! The leader's report of how far events have been delivered to Postgres or RabbitMQ (P26, P28).
+//! The replicated command `NoteHistory` records how far the leader has exported the event log to Postgres or RabbitMQ (rules P26, P28 in
+//! docs/protocol.md). The events that are not exported yet are the backlog; this command emits an alert when that reaches half of its
+//! limit.
 
-use crate::command::{Body, CommandResult, Success, Who};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::history::{HELD_MAX, HistoryRecord, RelayCursor};
 use crate::id::EventId;
@@ -8,23 +10,23 @@ use crate::reply::{Code, Rejected, Reply};
 use crate::time::Millis;
 use crate::tx::Tx;
 
-/// Proposed after much progress, or when it matters for the backlog limit; never periodically.
+/// The leader proposes this after much progress, or when it matters for the backlog's limit, but never periodically.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NoteHistory {
     /// This event and all before it have been delivered. May be older than the previous report: a database may be set back by its own
     /// recovery.
     pub upto: EventId,
-    /// State time of that event.
+    /// Cluster time of that event.
     pub at: Millis,
-    /// Bytes of events that may wait.
+    /// The limit on the backlog, in bytes.
     pub bytes_max: u64,
-    /// Only without Postgres.
+    /// How far RabbitMQ has received the events. It is set only in a cluster without Postgres.
     pub relay: Option<RelayCursor>,
 }
 
-impl Body for NoteHistory {
+impl CommandHandler for NoteHistory {
     const NAME: &'static str = "note_history";
-    const WHO: Who = Who::Cluster;
+    const ALLOWED_SENDERS: Senders = Senders::System;
     const NEEDS_TERM: bool = true;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
@@ -65,7 +67,7 @@ mod tests {
     use crate::lab::Lab;
     use crate::{Command, RunnerState};
 
-    /// Small enough to be filled by a test; a segment of events has about half of it.
+    /// A limit that a test can reach quickly. One segment (a run of 1024 events) takes about half of it.
     const BYTES_MAX: u64 = 400_000;
 
     fn note(lab: &mut Lab, upto: EventId) {
@@ -87,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn p26_what_is_not_projected_is_never_cut_and_what_is_goes_first() {
+    fn p26_only_exported_events_are_trimmed() {
         let mut lab = Lab::new();
         lab.create_project("web", 5).unwrap();
         let first = newest(&lab);

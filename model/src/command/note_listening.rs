@@ -1,32 +1,34 @@
-//! Records the leader's progress in fetching a channel's answers.
+//! The replicated command `NoteListening` records the leader's progress in fetching the answers that people send back through a
+//! notification channel, such as ntfy.
 
 use crate::channel::Failure;
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
-use crate::limits::bounded;
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
+use crate::limits::truncate_text;
 use crate::reply::Reply;
 use crate::tx::Tx;
 
-/// May be applied twice.
+/// It is safe to apply this twice.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NoteListening {
     pub channel: String,
-    /// The service's id of the last answer that was acted on; none = as before.
+    /// The service's id of the last answer that the leader acted on. `None` leaves it unchanged.
+    // RENAME: last_answer_id
     pub heard: Option<String>,
     /// Why fetching from the service fails; empty = it works.
     pub failure: String,
 }
 
-impl Body for NoteListening {
+impl CommandHandler for NoteListening {
     const NAME: &'static str = "note_listening";
-    const WHO: Who = Who::Cluster;
-    const SINCE: u32 = REVISED_SINCE;
+    const ALLOWED_SENDERS: Senders = Senders::System;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
     const NEEDS_TERM: bool = true;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         if let Some(mut row) = tx.state().channel(&self.channel).cloned() {
             let progress = &mut row.progress;
-            if let Some(heard) = &self.heard {
-                progress.heard = bounded(heard);
+            if let Some(answer_id) = &self.heard {
+                progress.heard = truncate_text(answer_id);
             }
             progress.answers_failure =
                 Failure::after(progress.answers_failure.as_ref(), &self.failure, tx.now());

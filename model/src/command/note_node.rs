@@ -1,10 +1,11 @@
-//! A node's report about itself, recorded in the history: its quarantine (P24), its clock (P4).
+//! The replicated command `NoteNode` lets a node record a problem of its own as an event: its state differs from the other nodes' (rule P24
+//! in docs/protocol.md), or its clock does (rule P4).
 
-use crate::command::{Body, CommandResult, Success, Who};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::id::NodeId;
 use crate::identity::Actor;
-use crate::limits::bounded;
+use crate::limits::truncate_text;
 use crate::reply::Reply;
 use crate::tx::Tx;
 
@@ -13,26 +14,26 @@ use crate::tx::Tx;
 pub struct NoteNode {
     pub node: NodeId,
     pub what: NodeNote,
-    /// The rest of the sentence.
+    /// The details, which the event shows after the node's id.
     pub text: String,
 }
 
-/// What is noted.
+/// What has happened to the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeNote {
-    /// Its state is not the majority's.
+    /// Its state differs from the majority's, so it serves nothing.
     Quarantined,
     /// It copied another node's state.
     Rebuilt,
-    /// Its clock is off the other voters'.
+    /// Its clock differs from those of the other voters.
     ClockOff,
 }
 
-impl Body for NoteNode {
+impl CommandHandler for NoteNode {
     const NAME: &'static str = "note_node";
-    const WHO: Who = Who::ByContent;
+    const ALLOWED_SENDERS: Senders = Senders::Custom;
 
-    fn may(&self, actor: &Actor) -> bool {
+    fn is_allowed_for(&self, actor: &Actor) -> bool {
         *actor == Actor::Node(self.node)
     }
 
@@ -42,7 +43,7 @@ impl Body for NoteNode {
             NodeNote::Rebuilt => EventKind::NodeRebuilt,
             NodeNote::ClockOff => EventKind::NodeClockOff,
         };
-        tx.event(kind, &bounded(&format!("node {}: {}", self.node, self.text)));
+        tx.event(kind, &truncate_text(&format!("node {}: {}", self.node, self.text)));
         Ok(Success::done(Reply::Done))
     }
 }
@@ -54,7 +55,7 @@ mod tests {
     use crate::{Code, Command};
 
     #[test]
-    fn p24_a_node_speaks_about_itself_only() {
+    fn p24_a_node_may_report_only_about_itself() {
         let mut lab = Lab::new();
         let note = |node| {
             let text = "its digest differs".into();

@@ -1,6 +1,7 @@
-//! A host is short of memory, or no longer is.
+//! The replicated command `NotePressure`, with which a host reports that it is short of memory, or no longer is. It gets no new runners
+//! meanwhile.
 
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
 use crate::event::EventKind;
 use crate::host::HostRecord;
 use crate::id::HostId;
@@ -8,19 +9,19 @@ use crate::identity::Actor;
 use crate::reply::Reply;
 use crate::tx::Tx;
 
-/// Holds until the host reports otherwise, or reconnects.
+/// The value stays in force until the host reports another, or reconnects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NotePressure {
     pub host: HostId,
     pub memory: bool,
 }
 
-impl Body for NotePressure {
+impl CommandHandler for NotePressure {
     const NAME: &'static str = "note_pressure";
-    const WHO: Who = Who::ByContent;
-    const SINCE: u32 = REVISED_SINCE;
+    const ALLOWED_SENDERS: Senders = Senders::Custom;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
 
-    fn may(&self, actor: &Actor) -> bool {
+    fn is_allowed_for(&self, actor: &Actor) -> bool {
         *actor == Actor::Host(self.host)
     }
 

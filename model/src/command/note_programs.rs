@@ -1,6 +1,6 @@
-//! An agent program was installed on a host, or removed, while the host was connected.
+//! The replicated command `NotePrograms`, with which a connected host reports that an agent program was installed or removed.
 
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
 use crate::id::{HostId, NAME_BYTES_MAX};
 use crate::identity::Actor;
 use crate::reply::Reply;
@@ -9,29 +9,29 @@ use crate::tx::Tx;
 
 const PROGRAMS_MAX: usize = 128;
 
-/// Replaces those features of a host that name programs.
+/// Replaces the host's features (the words that describe its abilities) that begin with `program:`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NotePrograms {
     pub host: HostId,
     pub features: Vec<String>,
 }
 
-impl Body for NotePrograms {
+impl CommandHandler for NotePrograms {
     const NAME: &'static str = "note_programs";
-    const WHO: Who = Who::ByContent;
-    const SINCE: u32 = REVISED_SINCE;
+    const ALLOWED_SENDERS: Senders = Senders::Custom;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
 
-    fn may(&self, actor: &Actor) -> bool {
+    fn is_allowed_for(&self, actor: &Actor) -> bool {
         *actor == Actor::Host(self.host)
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         if let Some(mut host) = tx.state().host(self.host).cloned() {
             let is_program = |feature: &String| feature.starts_with(PROGRAM_FEATURE);
-            let told =
+            let reported =
                 self.features.iter().filter(|feature| is_program(feature) && feature.len() <= NAME_BYTES_MAX);
             host.features.retain(|feature| !is_program(feature));
-            host.features.extend(told.take(PROGRAMS_MAX).cloned());
+            host.features.extend(reported.take(PROGRAMS_MAX).cloned());
             tx.put_host(host);
         }
         Ok(Success::done(Reply::Done))

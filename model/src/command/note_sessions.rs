@@ -1,13 +1,15 @@
-//! A host's reports about its sessions, batched in one entry.
+//! The replicated command `NoteSessions` carries a host's summaries of its sessions, and emits events for what has changed. An epoch is one
+//! start of a runner. Only a summary of the session's newest epoch is stored; one of an earlier epoch just marks the session as having data
+//! outside its conversation.
 
 use uuid::Uuid;
 
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
 use crate::event::EventKind;
 use crate::id::{Epoch, HostId};
 use crate::identity::Actor;
 use crate::reply::Reply;
-use crate::session::{Summary, known};
+use crate::session::{Summary, known_session};
 use crate::tx::Tx;
 
 /// One session as its host sees it.
@@ -18,47 +20,47 @@ pub struct SessionNote {
     pub summary: Summary,
 }
 
-/// S6: sent after the data it refers to is stored.
+/// A host sends this only after it has saved the data that the summaries refer to (rule S6 in docs/protocol.md).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NoteSessions {
     pub host: HostId,
     pub notes: Vec<SessionNote>,
 }
 
-impl Body for NoteSessions {
+impl CommandHandler for NoteSessions {
     const NAME: &'static str = "note_sessions";
-    const WHO: Who = Who::ByContent;
-    const SINCE: u32 = REVISED_SINCE;
+    const ALLOWED_SENDERS: Senders = Senders::Custom;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
 
-    fn may(&self, actor: &Actor) -> bool {
+    fn is_allowed_for(&self, actor: &Actor) -> bool {
         *actor == Actor::Host(self.host)
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        self.notes.iter().for_each(|note| self.take(tx, note));
+        self.notes.iter().for_each(|note| self.apply_note(tx, note));
         Ok(Success::done(Reply::Done))
     }
 }
 
 impl NoteSessions {
-    fn take(&self, tx: &mut Tx<'_>, note: &SessionNote) {
-        let Ok(mut session) = known(tx.state(), note.session).cloned() else { return };
+    fn apply_note(&self, tx: &mut Tx<'_>, note: &SessionNote) {
+        let Ok(mut session) = known_session(tx.state(), note.session).cloned() else { return };
         let Some(joint) = session.joint else { return };
         if note.epoch < joint.epoch {
             session.summary.apart = true;
             return tx.put(session.into());
         }
-        let said = note.summary.bounded();
-        let summary = if said.tree.is_empty() {
-            // It ended before it had its files, and knows nothing of the conversation.
+        let reported = note.summary.truncated();
+        let summary = if reported.tree.is_empty() {
+            // The runner ended before it had restored the session's files, so its summary knows nothing of the conversation.
             Summary {
-                activity: said.activity,
-                detail: said.detail,
-                closed: said.closed,
+                activity: reported.activity,
+                detail: reported.detail,
+                closed: reported.closed,
                 ..session.summary.clone()
             }
         } else {
-            Summary { apart: session.summary.apart || said.apart, ..said }
+            Summary { apart: session.summary.apart || reported.apart, ..reported }
         };
         if (note.epoch, self.host) != (joint.epoch, joint.host) || summary == session.summary {
             return;

@@ -1,20 +1,24 @@
-//! A host reports that a program asks a question.
+//! The replicated command `OpenQuestion`, with which a host reports a question of an agent program: a request for a permission, a choice or
+//! the approval of a plan. If a policy (a user's standing rule) matches, the question is answered at once. An epoch is one start of a
+//! runner.
 
 use uuid::Uuid;
 
-use crate::command::{AnswerQuestion, Body, Command, CommandResult, REVISED_SINCE, Success, Who};
+use crate::command::{
+    AnswerQuestion, Command, CommandHandler, CommandResult, REVISED_SINCE, Senders, Success,
+};
 use crate::event::EventKind;
 use crate::id::{Epoch, HostId};
 use crate::identity::Actor;
 use crate::inbox::{
     ALLOW, Answer, Asked, DENY, PENDING_MAX, PENDING_OF_SESSION_MAX, POLICY, QUESTION_BYTES_MAX,
-    QuestionRecord, deciding,
+    QuestionRecord, matching_policy,
 };
 use crate::reply::{Code, Rejected, Reply};
-use crate::session::known;
+use crate::session::known_session;
 use crate::tx::Tx;
 
-/// Opening a known question again changes nothing (S7).
+/// Opening a known question again changes nothing (rule S7 in docs/protocol.md).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenQuestion {
     pub host: HostId,
@@ -22,16 +26,16 @@ pub struct OpenQuestion {
     pub epoch: Epoch,
     pub id: String,
     pub asked: Asked,
-    /// The command, path or URL. One of [`QUESTION_BYTES_MAX`] or more counts as cut off.
+    /// The command, path or URL that policies are matched against. With [`QUESTION_BYTES_MAX`] bytes or more it counts as truncated.
     pub subject: String,
 }
 
-impl Body for OpenQuestion {
+impl CommandHandler for OpenQuestion {
     const NAME: &'static str = "open_question";
-    const WHO: Who = Who::ByContent;
-    const SINCE: u32 = REVISED_SINCE;
+    const ALLOWED_SENDERS: Senders = Senders::Custom;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
 
-    fn may(&self, actor: &Actor) -> bool {
+    fn is_allowed_for(&self, actor: &Actor) -> bool {
         *actor == Actor::Host(self.host)
     }
 
@@ -43,7 +47,7 @@ impl Body for OpenQuestion {
             }
             return Ok(Success::done(Reply::Done));
         }
-        let session = known(state, self.session)?;
+        let session = known_session(state, self.session)?;
         let runner = session
             .owner(state)
             .filter(|it| it.is_live() && (it.epoch, it.host) == (Some(self.epoch), Some(self.host)))
@@ -67,8 +71,8 @@ impl Body for OpenQuestion {
             answer: None,
             closed: None,
         };
-        let is_whole = self.subject.len() < QUESTION_BYTES_MAX;
-        let rule = deciding(state, &question, &self.subject, is_whole).cloned();
+        let is_complete = self.subject.len() < QUESTION_BYTES_MAX;
+        let rule = matching_policy(state, &question, &self.subject, is_complete).cloned();
         tx.question_event(EventKind::QuestionOpened, &question, &question.asked.kind);
         if let Some(rule) = rule {
             let (choice, through) = (if rule.allows { ALLOW } else { DENY }, format!("{POLICY}:{}", rule.id));

@@ -1,18 +1,20 @@
-//! The first use of the store. Until then nodes do nothing for it.
+//! The replicated command `OpenStore` records the first use of the store, where the nodes keep the conversations and files of sessions.
+//! Until then the nodes do no work for the store.
 
 use crate::cluster::ClusterRecord;
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
 use crate::reply::{Code, Rejected, Reply};
 use crate::tx::Tx;
 
-/// Succeeds only once, so its proposer knows that every store is legitimately empty (S4).
+/// This succeeds only once. Its proposer therefore knows that the nodes' stores are empty because they are new, not because they have lost
+/// data (rule S4 in docs/protocol.md).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenStore {}
 
-impl Body for OpenStore {
+impl CommandHandler for OpenStore {
     const NAME: &'static str = "open_store";
-    const WHO: Who = Who::Nodes;
-    const SINCE: u32 = REVISED_SINCE;
+    const ALLOWED_SENDERS: Senders = Senders::Nodes;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let Some(cluster) = tx.state().cluster().filter(|cluster| !cluster.has_store).cloned() else {

@@ -1,6 +1,7 @@
-//! Preemption to make room for a waiting runner, checked again against the newest state.
+//! The replicated command `Preempt` frees capacity on a host for a waiting runner by parking sessions there. A parked session has released
+//! its host, and resumes later. The scheduler chose the victims from an older state, so they are checked again.
 
-use crate::command::{Body, CommandResult, Growth, REVISED_SINCE, Success, Who};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
 use crate::id::{HostId, RunnerId};
 use crate::parking::{Parked, Reason, Victim, park};
 use crate::reply::{Code, Rejected, Reply};
@@ -8,7 +9,7 @@ use crate::runner::RunnerState;
 use crate::spending::Cost;
 use crate::tx::Tx;
 
-/// Parks all of the victims or none, and nominates their host for the runner.
+/// Parks all of the victims or none, and records their host as the one intended for `runner`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Preempt {
     pub runner: RunnerId,
@@ -16,11 +17,11 @@ pub struct Preempt {
     pub victims: Vec<RunnerId>,
 }
 
-impl Body for Preempt {
+impl CommandHandler for Preempt {
     const NAME: &'static str = "preempt";
-    const WHO: Who = Who::Cluster;
-    const SINCE: u32 = REVISED_SINCE;
-    const GROWTH: Growth = Growth::Optional;
+    const ALLOWED_SENDERS: Senders = Senders::System;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let outdated = |id| Rejected::new(Code::Fenced, format!("runner {id} is no longer as planned"), "");

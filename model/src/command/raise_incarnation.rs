@@ -1,10 +1,15 @@
-//! Forced recovery and restore (P1).
+//! The replicated command `RaiseIncarnation` is the first entry after a recovery (rule P1 in docs/protocol.md). A recovery is a restore
+//! from a backup or a forced recovery of a lost quorum; both can lose the newest log entries. The incarnation is a number that each
+//! recovery raises; epochs and event ids are compared by it first.
+//!
+//! An epoch is one start of a runner. A host epoch is the period from a host's admission until it reboots or is fenced. A host has listed
+//! once it has sent the full list of its runners, which it does on connecting.
 
 use std::sync::Arc;
 
-use super::host_unreachable::show_unreachable;
+use super::host_unreachable::mark_unreachable;
 use crate::cluster::ClusterRecord;
-use crate::command::{Body, CommandResult, Success, Who};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::host::{HostRecord, HostState};
 use crate::id::Incarnation;
@@ -15,19 +20,19 @@ use crate::runner::{RunnerRecord, RunnerState, Want};
 use crate::token::{TokenRecord, TokenState};
 use crate::tx::Tx;
 
-/// Raises the incarnation: everything numbered from here on is above everything before.
+/// Raises the incarnation, so that all later epochs and event ids sort after the earlier ones.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaiseIncarnation {
     /// At least the current incarnation plus 1.
     pub n: u64,
     pub nonce: [u8; 16],
-    /// Why, for the event.
+    /// The reason that the event shows.
     pub reason: String,
 }
 
-impl Body for RaiseIncarnation {
+impl CommandHandler for RaiseIncarnation {
     const NAME: &'static str = "raise_incarnation";
-    const WHO: Who = Who::Cluster;
+    const ALLOWED_SENDERS: Senders = Senders::System;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let Some(cluster) = tx.state().cluster().cloned() else {
@@ -45,15 +50,16 @@ impl Body for RaiseIncarnation {
             ..cluster
         })));
         tx.event(EventKind::ClusterRecovered, &self.reason);
-        void_unused_tokens(tx);
-        recall_orders(tx);
-        forget_host_epochs(tx);
+        revoke_unused_tokens(tx);
+        requeue_starting_runners(tx);
+        end_host_epochs(tx);
         Ok(Success::done(Reply::Done))
     }
 }
 
-/// A token issued in the history that a recovery discards, or under a wrong clock, admits no one (P4, P30).
-pub(crate) fn void_unused_tokens(tx: &mut Tx<'_>) {
+/// Revokes all unused join tokens. After a recovery such a token may have been used in the lost entries (rule P30), and after a clock reset
+/// its expiry time is wrong (rule P4).
+pub(crate) fn revoke_unused_tokens(tx: &mut Tx<'_>) {
     let unused = tx.state().tokens().filter(|token| token.state == TokenState::Unused);
     let unused: Vec<_> = unused.cloned().collect();
     for token in unused {
@@ -63,12 +69,12 @@ pub(crate) fn void_unused_tokens(tx: &mut Tx<'_>) {
     }
 }
 
-/// P30: a runner that was placed but is not known to run may have been placed elsewhere after the restored state. It waits with the
-/// unplaced runners; a host that has it will list it.
-fn recall_orders(tx: &mut Tx<'_>) {
-    let on_its_way =
+/// Queues the runners again that were placed but not yet reported running. The lost entries may have placed them elsewhere, and a host that
+/// has one will list it (rule P30).
+fn requeue_starting_runners(tx: &mut Tx<'_>) {
+    let is_starting =
         |runner: &&RunnerRecord| runner.state == RunnerState::Starting && runner.want == Want::Run;
-    let runners: Vec<_> = tx.state().runners().filter(on_its_way).cloned().collect();
+    let runners: Vec<_> = tx.state().runners().filter(is_starting).cloned().collect();
     for runner in runners {
         let runner = unplaced(runner);
         tx.runner_event(EventKind::RunnerQueued, &runner, "cluster_recovered");
@@ -76,15 +82,15 @@ fn recall_orders(tx: &mut Tx<'_>) {
     }
 }
 
-/// P30: what the hosts run may differ from what is recorded here; nothing is placed until they have listed their runners.
-fn forget_host_epochs(tx: &mut Tx<'_>) {
+/// Ends every host epoch, so that each host must list again. What the hosts run may differ from what is recorded here (rule P30).
+fn end_host_epochs(tx: &mut Tx<'_>) {
     let present = |host: &&HostRecord| host.state != HostState::Removed;
     let hosts: Vec<_> = tx.state().hosts().filter(present).cloned().collect();
     for host in hosts {
         let fenced = host.host_epoch.or(host.fenced);
         let host = HostRecord { host_epoch: None, fenced, unlisted: true, strangers: 0, ..host };
-        // A host that never connected here may have done so after the restored state.
-        if host.state == HostState::Joined { tx.put_host(host) } else { show_unreachable(tx, host) }
+        // A host that has never connected is marked too, since it may have connected in the lost entries.
+        if host.state == HostState::Joined { tx.put_host(host) } else { mark_unreachable(tx, host) }
     }
 }
 
@@ -99,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn p30_a_token_of_the_history_before_admits_nobody() {
+    fn p30_a_token_from_before_the_recovery_is_revoked() {
         let mut lab = Lab::new();
         let unused = lab.token(crate::Role::User);
         lab.system(raise(2)).unwrap();
@@ -146,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn p30_what_waits_and_what_is_restarted_wait_for_every_list_one_that_only_joined_included() {
+    fn p30_a_restart_also_waits_for_a_host_that_never_connected() {
         let mut lab = Lab::new();
         let a = lab.host("a", 4);
         let joined = lab.join_host("b", 4);
@@ -162,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn p30_what_was_launched_since_is_started_again_without_any_list() {
+    fn p30_a_runner_launched_after_the_recovery_restarts_without_waiting() {
         let mut lab = Lab::new();
         let a = lab.host("a", 4);
         lab.host("b", 4);

@@ -1,4 +1,8 @@
-//! Joining: the token is consumed and the key registered in one step.
+//! The replicated command `RedeemToken` lets a node, host or user join the cluster. It consumes a join token and registers the joiner's key
+//! in one step.
+//!
+//! A key is identified by the hash of its SubjectPublicKeyInfo (`spki`). A reserved key is one that was registered for the node that will
+//! restore a backup. A forgotten host is one that joined after the restored backup, and now joins again.
 
 use std::sync::Arc;
 
@@ -9,13 +13,13 @@ use super::init_cluster::register;
 use super::reserve_node::reserved;
 use super::set_node_address::{Reach, check_addresses, other_reach};
 use crate::cluster::{ClusterRecord, NodeAddresses, NodeRecord};
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
 use crate::event::EventKind;
 use crate::host::{HostRecord, HostState, Labels, SLOTS_DEFAULT};
 use crate::id::{HostId, HostName, NodeId, TokenId, UserName};
 use crate::identity::{Actor, KeyRecord, Role, SpkiHash, UserRecord};
-use crate::lease::follow_host_count;
-use crate::limits::{HOSTS_MAX, SLOTS_MAX, bounded, check_labels, users_max};
+use crate::lease::update_sole_host_lease;
+use crate::limits::{HOSTS_MAX, SLOTS_MAX, check_labels, truncate_text, users_max};
 use crate::reply::{Code, Rejected, Reply};
 use crate::row::Row;
 use crate::runner::RunnerRecord;
@@ -26,7 +30,7 @@ use crate::tx::Tx;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Joiner {
     Host {
-        /// Made by the API node.
+        /// The host's id, which the node that received the request supplies.
         id: HostId,
         /// None = `host-<id>`.
         name: Option<HostName>,
@@ -35,11 +39,11 @@ pub enum Joiner {
         /// 0 = [`crate::host::SLOTS_DEFAULT`].
         slots: u32,
     },
-    /// Its id is allocated here.
+    /// The command allocates the node's id.
     Node {
         addresses: NodeAddresses,
         version: String,
-        /// P22: the newest cluster version that its program can apply.
+        /// The newest cluster version that its program can apply (rule P22 in docs/protocol.md).
         max_version: u32,
     },
     User {
@@ -69,13 +73,13 @@ impl Joiner {
     }
 }
 
-impl Body for RedeemToken {
+impl CommandHandler for RedeemToken {
     const NAME: &'static str = "redeem_token";
-    const WHO: Who = Who::Nodes;
+    const ALLOWED_SENDERS: Senders = Senders::Nodes;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let token = self.presented(tx)?;
-        if let Some(reply) = self.again(tx, &token)? {
+        let token = self.verified_token(tx)?;
+        if let Some(reply) = self.reply_to_retry(tx, &token)? {
             return Ok(Success::done(reply));
         }
         if token.state != TokenState::Unused {
@@ -109,7 +113,7 @@ impl Body for RedeemToken {
 
 impl RedeemToken {
     /// The token, if the secret matches. A wrong secret gets the same error as a wrong id, so neither is confirmed.
-    fn presented(&self, tx: &Tx<'_>) -> Result<TokenRecord, Rejected> {
+    fn verified_token(&self, tx: &Tx<'_>) -> Result<TokenRecord, Rejected> {
         let token = tx.state().token(self.token).filter(|token| token.secret_sha256 == self.secret_sha256);
         let Some(token) = token.cloned() else {
             let next = "copy it whole, or make a new one with `stratavore token create`";
@@ -124,8 +128,9 @@ impl RedeemToken {
         Ok(token)
     }
 
-    /// The same key retrying after a lost answer gets the same answer (also when the token has expired since).
-    fn again(&self, tx: &Tx<'_>, token: &TokenRecord) -> Result<Option<Reply>, Rejected> {
+    /// If this key has already used the token, returns the same reply again, even if the token has expired since. This serves a retry after
+    /// a lost reply.
+    fn reply_to_retry(&self, tx: &Tx<'_>, token: &TokenRecord) -> Result<Option<Reply>, Rejected> {
         let TokenState::Used { spki, identity, .. } = &token.state else { return Ok(None) };
         if *spki != self.spki {
             return Err(unusable(Code::TokenUsed, token, "was used already"));
@@ -135,7 +140,7 @@ impl RedeemToken {
             return Err(Rejected::new(Code::IdentityRemoved, message, "start over with a new token and key"));
         }
         let name = match identity {
-            Actor::Host(id) => tx.host_called(*id),
+            Actor::Host(id) => tx.host_name_or_id(*id),
             Actor::Node(id) => id.to_string(),
             Actor::User(name) => name.to_string(),
             Actor::System => String::new(),
@@ -158,7 +163,7 @@ impl RedeemToken {
             None => None,
         };
         if forgotten.is_none() {
-            check_room("hosts", tx.state().hosts_present(), HOSTS_MAX)?;
+            check_below_limit("hosts", tx.state().hosts_present(), HOSTS_MAX)?;
         }
         let name = match name {
             Some(name) => name,
@@ -177,15 +182,15 @@ impl RedeemToken {
         let ttl_ms = tx.state().cluster().map_or(0, |cluster| cluster.lease.ttl_ms);
         let slots = if slots == 0 { SLOTS_DEFAULT } else { slots };
         let now = tx.now();
-        // P30: a host that was being waited for still is, until it connects and lists.
+        // A forgotten host keeps its row, so the cluster still waits for its list of runners (rule P30).
         let host = forgotten.unwrap_or_else(|| HostRecord::new(id, name.clone(), self.spki, ttl_ms, now));
         let host = HostRecord { name: name.clone(), labels, slots, joined_at: now, since: now, ..host };
         tx.host_event(EventKind::HostJoined, &host, "");
         tx.put_host(host);
         if tx.state().is_at(REVISED_SINCE) {
-            take_pins_over(tx, id, &name);
+            repin_runners(tx, id, &name);
         }
-        follow_host_count(tx);
+        update_sole_host_lease(tx);
         Ok((Actor::Host(id), name.to_string()))
     }
 
@@ -201,7 +206,7 @@ impl RedeemToken {
         };
         check_addresses(addresses)?;
         check_new_enough(cluster.version, max_version)?;
-        check_dialled(tx, addresses)?;
+        check_mutually_reachable(tx, addresses)?;
         let id = match reserved(tx.state(), &self.spki).map(|key| &key.identity) {
             Some(Actor::Node(id)) => *id,
             _ => cluster.next_node,
@@ -213,7 +218,7 @@ impl RedeemToken {
             id,
             addresses: addresses.clone(),
             spki: self.spki,
-            version: bounded(version),
+            version: truncate_text(version),
             max_version,
             joined_at,
             removed: false,
@@ -228,7 +233,7 @@ impl RedeemToken {
         token: &TokenRecord,
         name: Option<UserName>,
     ) -> Result<(Actor, String), Rejected> {
-        check_room("users", tx.state().users().len(), users_max(tx.state().cluster()))?;
+        check_below_limit("users", tx.state().users().len(), users_max(tx.state().cluster()))?;
         let name = match name {
             Some(name) => name,
             None => {
@@ -251,8 +256,9 @@ impl RedeemToken {
     }
 }
 
-/// A reinstalled machine joins under its old name, and a request for that name means the machine.
-fn take_pins_over(tx: &mut Tx<'_>, id: HostId, name: &HostName) {
+/// Moves runners that are pinned to a removed host of the same name to the new host. A reinstalled machine joins under its old name, and
+/// the user meant that machine.
+fn repin_runners(tx: &mut Tx<'_>, id: HostId, name: &HostName) {
     let before = |host: &&HostRecord| host.state == HostState::Removed && host.name == *name;
     let before: BTreeSet<_> = tx.state().hosts().filter(before).map(|host| Some(host.id)).collect();
     if before.is_empty() {
@@ -264,8 +270,9 @@ fn take_pins_over(tx: &mut Tx<'_>, id: HostId, name: &HostName) {
     }
 }
 
-/// P21: members that cannot dial each other would be a cluster on paper only.
-fn check_dialled(tx: &Tx<'_>, addresses: &NodeAddresses) -> Result<(), Rejected> {
+/// Refuses a node with a loopback address if another node has a remote one, or the reverse, since they could not connect to each other
+/// (rule P21).
+fn check_mutually_reachable(tx: &Tx<'_>, addresses: &NodeAddresses) -> Result<(), Rejected> {
     let reach = Reach::of(addresses);
     let Some(other) = other_reach(tx, reach, None) else { return Ok(()) };
     let (here, there) = (&addresses.raft, &other.addresses.raft);
@@ -293,7 +300,7 @@ fn name_taken(what: &str, name: &str) -> Rejected {
     Rejected::new(Code::NameTaken, message, format!("choose another name with {option}")).field("name")
 }
 
-fn check_room(what: &str, present: usize, max: usize) -> Result<(), Rejected> {
+fn check_below_limit(what: &str, present: usize, max: usize) -> Result<(), Rejected> {
     if present < max {
         return Ok(());
     }
@@ -315,7 +322,7 @@ mod tests {
         let token = lab.token(Role::User);
         let redeem = lab.redeem_command(token, Joiner::User { name: Some("bob".parse().unwrap()) });
         let first = lab.as_node(Command::RedeemToken(redeem.clone())).unwrap();
-        // The same key after a lost answer, even later than the token lives.
+        // A retry with the same key gets the same reply, even after the token has expired.
         lab.pass(TTL_MS_DEFAULT * 2);
         assert_eq!(lab.as_node(Command::RedeemToken(redeem.clone())).unwrap(), first);
         let other = RedeemToken { spki: [77; 32], ..redeem };
@@ -324,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_that_was_installed_again_takes_over_what_asked_for_its_name() {
+    fn a_reinstalled_host_takes_over_runners_pinned_to_its_name() {
         let mut lab = Lab::new();
         lab.host("b", 4);
         lab.host("a", 4);
@@ -353,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn each_wrong_token_is_told_apart() {
+    fn each_kind_of_invalid_token_has_its_own_error() {
         let mut lab = Lab::new();
         let token = lab.token(Role::User);
         let good = lab.redeem_command(token, Joiner::User { name: None });
@@ -397,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn p21_members_that_cannot_dial_each_other_are_refused_with_the_way_out() {
+    fn p21_nodes_that_cannot_reach_each_other_are_refused_with_advice() {
         let mut lab = Lab::new();
         let join = |lab: &mut Lab, raft: &str| {
             let token = lab.token(Role::Node);

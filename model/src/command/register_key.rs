@@ -1,8 +1,9 @@
-//! Certificate renewal: another key for an identity that has one.
+//! The replicated command `RegisterKey` registers a new key for a node, host or user that renews its certificate. A key is identified by
+//! the hash of its SubjectPublicKeyInfo (`spki`).
 
 use super::init_cluster::register;
 use crate::cluster::NodeRecord;
-use crate::command::{Body, CommandResult, Success, Who};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::host::HostRecord;
 use crate::identity::{Actor, KeyRecord, SpkiHash};
 use crate::reply::{Code, Rejected, Reply};
@@ -12,16 +13,16 @@ use crate::tx::Tx;
 /// Registers another key for the entry's actor. The two newest stay valid; older ones are revoked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegisterKey {
-    /// The key it authenticated with.
+    /// The key that the caller authenticated with.
     pub present: SpkiHash,
     pub new: SpkiHash,
 }
 
-impl Body for RegisterKey {
+impl CommandHandler for RegisterKey {
     const NAME: &'static str = "register_key";
-    const WHO: Who = Who::ByContent;
+    const ALLOWED_SENDERS: Senders = Senders::Custom;
 
-    fn may(&self, actor: &Actor) -> bool {
+    fn is_allowed_for(&self, actor: &Actor) -> bool {
         *actor != Actor::System
     }
 
@@ -84,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_takes_anothers_key() {
+    fn an_identity_cannot_use_the_key_of_another() {
         let mut lab = Lab::new();
         let (a, b) = (lab.host("a", 4), lab.host("b", 4));
         let of = |lab: &Lab, id| lab.state.host(id).unwrap().spki;

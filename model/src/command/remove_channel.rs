@@ -1,9 +1,10 @@
-//! `stratavore notify remove`.
+//! The replicated command `RemoveChannel`, behind `stratavore notify remove`. A channel is one person's way of being notified, such as a
+//! webhook or an e-mail address.
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
 use crate::id::UserName;
 use crate::reply::Reply;
 use crate::row::RowKey;
@@ -16,18 +17,18 @@ pub struct RemoveChannel {
     pub name: String,
 }
 
-impl Body for RemoveChannel {
+impl CommandHandler for RemoveChannel {
     const NAME: &'static str = "remove_channel";
-    const WHO: Who = Who::People;
-    const SINCE: u32 = REVISED_SINCE;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
     }
 
-    fn tell(&self, audit: &mut Arguments) {
+    fn audit_arguments(&self, audit: &mut Arguments) {
         audit.add("owner", &self.owner);
-        audit.words("name", [&self.name]);
+        audit.add_quoted("name", [&self.name]);
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {

@@ -1,16 +1,22 @@
-//! `stratavore hosts remove` (P18).
+//! The replicated command `RemoveHost`, behind `stratavore hosts remove` (rule P18 in docs/protocol.md).
+//!
+//! When its host loses contact, a `stop` runner stops and may start elsewhere, while a `keep` runner runs on and is never replaced. A
+//! runner's hold is how long it may keep running while its host has no contact with the leader. A fence is the leader's declaration that
+//! runners on a silent host are dead, so that they may start elsewhere; it is said to cover those runners. A host epoch is the period from
+//! a host's admission until it reboots or is fenced. A forgotten host is one that joined after the backup from which the cluster was
+//! restored.
 
 use serde::Serialize;
 
 use super::init_cluster::register;
 use crate::audit::Arguments;
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
-use crate::end::before;
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
+use crate::end::version_5;
 use crate::event::EventKind;
 use crate::host::{HostRecord, HostState};
 use crate::identity::{Actor, KeyRecord};
-use crate::lease::{effective_policy, follow_host_count, waits_for_reboot};
-use crate::lifecycle::{LOST_WITH_HOST, close, lose};
+use crate::lease::{effective_policy, update_sole_host_lease, waits_for_reboot};
+use crate::lifecycle::{LOST_WITH_HOST, close_epoch, mark_lost};
 use crate::query::resolve_host;
 use crate::reply::{Code, Rejected};
 use crate::restart::{BACKOFF_MAX_MS, RESTART_BACKOFF};
@@ -23,20 +29,20 @@ use crate::tx::Tx;
 pub struct RemoveHost {
     /// Name or id.
     pub host: String,
-    /// Also with live runners: `keep` ones end as `lost_with_host`, `stop` ones by a fence after their hold.
+    /// Remove it even if it has live runners. `keep` runners then end as `lost_with_host`, and `stop` runners are fenced after their hold.
     pub force: bool,
 }
 
-impl Body for RemoveHost {
+impl CommandHandler for RemoveHost {
     const NAME: &'static str = "remove_host";
-    const WHO: Who = Who::People;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
     }
 
-    fn tell(&self, audit: &mut Arguments) {
-        audit.words("host", [&self.host]);
+    fn audit_arguments(&self, audit: &mut Arguments) {
+        audit.add_quoted("host", [&self.host]);
         audit.add("force", self.force);
     }
 
@@ -61,13 +67,13 @@ impl Body for RemoveHost {
             return Err(Rejected::new(Code::HostHasRunners, message, next).field("host"));
         }
         for runner in runners {
-            give_up(tx, runner, host.state != HostState::Ready);
+            release_from_removed_host(tx, runner, host.state != HostState::Ready);
         }
         if forgotten {
-            // P18: the host is told of its removal, and stops its runners.
+            // A forgotten host has no key row. Add one to revoke, so that the host is told of its removal and stops its runners (rule P18).
             register(tx, host.spki, Actor::Host(id), None)?;
         }
-        cut_keys(tx, &Actor::Host(id));
+        revoke_keys(tx, &Actor::Host(id));
         tx.host_event(EventKind::HostRemoved, &host, "");
         let since = tx.now();
         // Runners still to be fenced are fenced under the host epoch that ends here.
@@ -82,25 +88,26 @@ impl Body for RemoveHost {
             since,
             ..host
         });
-        follow_host_count(tx);
+        update_sole_host_lease(tx);
         Ok(Success::host(id))
     }
 }
 
-/// P18: runners that a fence can still cover wait for it as lost. For the others the operator is trusted: an unresponsive host runs
-/// nothing, and a connected host is told to stop them all, each within its hold.
-fn give_up(tx: &mut Tx<'_>, runner: RunnerRecord, silent: bool) {
+/// Handles one runner of the removed host (rule P18). If a fence can still cover it, it is marked as lost until then. Otherwise it ends
+/// now, trusting the operator that a `silent` host runs nothing. A connected host needs up to the hold to stop the runner, so a restart is
+/// delayed that long.
+fn release_from_removed_host(tx: &mut Tx<'_>, runner: RunnerRecord, silent: bool) {
     if !tx.state().is_at(REVISED_SINCE) {
-        return before::give_up(tx, runner);
+        return version_5::release_from_removed_host(tx, runner);
     }
-    let fence_comes =
+    let awaits_fence =
         effective_policy(tx.state(), &runner) == OnDisconnect::Stop || waits_for_reboot(tx.state(), &runner);
-    if runner.is_live() && fence_comes {
-        return lose(tx, runner, Lost::HostRemoved);
+    if runner.is_live() && awaits_fence {
+        return mark_lost(tx, runner, Lost::HostRemoved);
     }
     let (id, live) = (runner.id, runner.is_live());
     let hold_ms = runner.hold_ms.min(BACKOFF_MAX_MS);
-    close(tx, runner, LOST_WITH_HOST);
+    close_epoch(tx, runner, LOST_WITH_HOST);
     let queued =
         tx.state().runner(id).filter(|runner| live && !silent && runner.state == RunnerState::Pending);
     if let Some(runner) = queued.cloned() {
@@ -110,7 +117,7 @@ fn give_up(tx: &mut Tx<'_>, runner: RunnerRecord, silent: bool) {
     }
 }
 
-pub(super) fn cut_keys(tx: &mut Tx<'_>, identity: &Actor) {
+pub(super) fn revoke_keys(tx: &mut Tx<'_>, identity: &Actor) {
     let keys: Vec<_> = tx.state().keys_of(identity).cloned().collect();
     for key in keys {
         tx.put(Row::Key(KeyRecord { removed: true, ..key }));
@@ -164,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn its_key_is_cut_and_its_name_free() {
+    fn removal_revokes_the_key_and_frees_the_name() {
         let mut lab = Lab::new();
         let host = lab.host("a", 4);
         let spki = lab.state.host(host).unwrap().spki;

@@ -1,13 +1,14 @@
-//! `stratavore cluster remove`: a node that was taken out of the voters leaves the registry (P21).
+//! The replicated command `RemoveNode`, behind `stratavore cluster remove`. It removes the row and keys of a node that has been taken out
+//! of the Raft voters (rule P21 in docs/protocol.md).
 
 use serde::Serialize;
 
 use super::change_ca::mark_ca_exposed;
-use super::remove_host::cut_keys;
+use super::remove_host::revoke_keys;
 use super::reserve_node::is_reserved;
 use crate::audit::Arguments;
 use crate::cluster::NodeRecord;
-use crate::command::{Body, CommandResult, Success, Who, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::id::NodeId;
 use crate::identity::Actor;
@@ -15,22 +16,22 @@ use crate::reply::{Code, Rejected, Reply};
 use crate::row::Row;
 use crate::tx::Tx;
 
-/// Removes a node: its keys stop working immediately, and its id is never reused. A node that a backup was made for is removed the same
-/// way, since a stolen backup contains that key.
+/// Removes a node: its keys stop working immediately, and its id is never reused. It also accepts a node id that is reserved for restoring
+/// a backup, so that the key in a stolen backup can be revoked.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RemoveNode {
     pub node: NodeId,
 }
 
-impl Body for RemoveNode {
+impl CommandHandler for RemoveNode {
     const NAME: &'static str = "remove_node";
-    const WHO: Who = Who::People;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
     }
 
-    fn tell(&self, audit: &mut Arguments) {
+    fn audit_arguments(&self, audit: &mut Arguments) {
         audit.add("node", self.node);
     }
 
@@ -38,7 +39,7 @@ impl Body for RemoveNode {
         let node = tx.state().node(self.node).filter(|node| !node.removed);
         let Some(node) = node.cloned() else {
             if self.waits_for_restore(tx) {
-                self.cut(tx);
+                self.revoke(tx);
                 tx.event(EventKind::NodeRemoved, &format!("node {}, which was reserved", self.node));
                 return Ok(Success::done(Reply::Node(self.node)));
             }
@@ -50,7 +51,7 @@ impl Body for RemoveNode {
             let next = "let another node join first: `stratavore token create --role node`";
             return Err(Rejected::new(Code::LastNode, message, next).field("node"));
         }
-        self.cut(tx);
+        self.revoke(tx);
         tx.event(EventKind::NodeRemoved, &format!("node {}", self.node));
         tx.put(Row::from(NodeRecord { removed: true, ..node }));
         Ok(Success::done(Reply::Node(self.node)))
@@ -58,10 +59,10 @@ impl Body for RemoveNode {
 }
 
 impl RemoveNode {
-    /// The removed node keeps what it knows, so the cluster needs a new CA. Not when a recovery or a restore drops nodes: they may still
-    /// be running, and people have to reach both sides (P1).
-    fn cut(&self, tx: &mut Tx<'_>) {
-        cut_keys(tx, &Actor::Node(self.node));
+    /// Revokes the node's keys. The node still knows the CA's key, so a removal by a user also asks for a new CA. A recovery or restore
+    /// does not: the nodes that it drops may still run, and people must be able to reach both clusters (rule P1).
+    fn revoke(&self, tx: &mut Tx<'_>) {
+        revoke_keys(tx, &Actor::Node(self.node));
         if matches!(tx.actor, Actor::User(_)) {
             mark_ca_exposed(tx);
         }
@@ -98,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn p21_its_key_is_cut_and_its_id_never_given_again() {
+    fn p21_removal_revokes_the_key_and_the_id_is_never_reused() {
         let mut lab = Lab::new();
         let second = join(&mut lab);
         let spki = lab.state.node(second).unwrap().spki;
@@ -113,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn p18_the_key_of_a_stolen_backup_is_voided_and_no_restore_takes_its_place() {
+    fn p18_the_reserved_key_of_a_stolen_backup_can_be_revoked() {
         let mut lab = Lab::new();
         let reserve = Command::ReserveNode(crate::command::ReserveNode { spki: [50; 32] });
         let Ok(Reply::Node(reserved)) = lab.user(reserve) else { panic!("no reserved node") };
@@ -128,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn p21_the_last_one_stays() {
+    fn p21_the_last_node_cannot_be_removed() {
         let mut lab = Lab::new();
         assert_eq!(remove(&mut lab, NodeId(1)).unwrap_err().code, Code::LastNode);
         let second = join(&mut lab);

@@ -1,9 +1,10 @@
-//! `stratavore inbox policy remove`.
+//! The replicated command `RemovePolicy`, behind `stratavore inbox policy remove`. A policy automatically allows or denies an agent
+//! program's requests to use a tool.
 
 use crate::audit::Arguments;
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
 use crate::event::EventKind;
-use crate::limits::bounded;
+use crate::limits::truncate_text;
 use crate::reply::{Code, Rejected, Reply};
 use crate::row::RowKey;
 use crate::tx::Tx;
@@ -13,22 +14,22 @@ pub struct RemovePolicy {
     pub id: String,
 }
 
-impl Body for RemovePolicy {
+impl CommandHandler for RemovePolicy {
     const NAME: &'static str = "remove_policy";
-    const WHO: Who = Who::People;
-    const SINCE: u32 = REVISED_SINCE;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(&self.id)
     }
 
-    fn tell(&self, audit: &mut Arguments) {
-        audit.words("policy", [&self.id]);
+    fn audit_arguments(&self, audit: &mut Arguments) {
+        audit.add_quoted("policy", [&self.id]);
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let Some(project) = tx.state().policy(&self.id).map(|rule| rule.project.clone()) else {
-            let message = format!("there is no policy {:?}", bounded(&self.id));
+            let message = format!("there is no policy {:?}", truncate_text(&self.id));
             return Err(Rejected::new(
                 Code::PolicyNotFound,
                 message,

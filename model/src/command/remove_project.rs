@@ -1,9 +1,10 @@
-//! `stratavore projects remove`.
+//! The replicated command `RemoveProject`, behind `stratavore projects remove`. An ended runner is settled once it is proven that none of
+//! its processes is left.
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::id::ProjectName;
 use crate::query::known_project;
@@ -19,10 +20,10 @@ pub struct RemoveProject {
     pub project: ProjectName,
 }
 
-impl Body for RemoveProject {
+impl CommandHandler for RemoveProject {
     const NAME: &'static str = "remove_project";
-    const WHO: Who = Who::People;
-    const SINCE: u32 = REVISED_SINCE;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
@@ -32,7 +33,7 @@ impl Body for RemoveProject {
         Some(&self.project)
     }
 
-    fn tell(&self, audit: &mut Arguments) {
+    fn audit_arguments(&self, audit: &mut Arguments) {
         audit.add("project", &self.project);
     }
 
@@ -61,7 +62,8 @@ impl Body for RemoveProject {
 }
 
 fn check_unused(state: &State, project: &ProjectName) -> Result<(), Rejected> {
-    // P30: the row is needed to tell a returning host to stop the runner.
+    // After a restore, a host that has not reported its runners yet may still run a killed one. The runner's row is needed to tell that
+    // host to stop it (rule P30 in docs/protocol.md).
     let awaits_hosts = state.unlisted_hosts().len() > 0;
     let mut runners = state.runners().filter(|runner| runner.project == *project);
     if let Some(runner) = runners.find(|runner| {

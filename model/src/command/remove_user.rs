@@ -1,10 +1,10 @@
-//! `stratavore users remove`.
+//! The replicated command `RemoveUser`, behind `stratavore users remove`.
 
 use serde::Serialize;
 
-use super::set_roles::{assign, known_user};
+use super::set_roles::{known_user, store_roles};
 use crate::audit::Arguments;
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::id::UserName;
 use crate::identity::{Actor, KeyRecord, UserRecord};
@@ -14,30 +14,30 @@ use crate::row::{Row, RowKey};
 use crate::secret::holder;
 use crate::tx::Tx;
 
-/// Revokes a person's keys and deletes their secrets and channels. Runners and sessions stay with their projects. The name is never
-/// reused, so in the audit log it always means one person.
+/// Revokes a person's keys, and deletes their secrets, notification channels and policies. Their runners and sessions stay with the
+/// projects. The name is never reused, so in the audit log it always means one person.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RemoveUser {
     pub user: UserName,
 }
 
-impl Body for RemoveUser {
+impl CommandHandler for RemoveUser {
     const NAME: &'static str = "remove_user";
-    const WHO: Who = Who::People;
-    const SINCE: u32 = REVISED_SINCE;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
     }
 
-    fn tell(&self, audit: &mut Arguments) {
+    fn audit_arguments(&self, audit: &mut Arguments) {
         audit.add("user", &self.user);
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let (user, actor) = (known_user(tx.state(), &self.user)?.clone(), Actor::User(self.user.clone()));
         tx.event(EventKind::UserRemoved, &format!("user {}", user.name));
-        assign(tx, user.clone(), Roles::default())?;
+        store_roles(tx, user.clone(), Roles::default())?;
         tx.put(Row::User(UserRecord { removed: true, ..user }));
         let channels = tx.state().channels().filter(|channel| channel.owner == self.user);
         let channels: Vec<_> = channels.map(|channel| RowKey::Channel(channel.id.clone())).collect();
@@ -48,7 +48,7 @@ impl Body for RemoveUser {
         let secrets: Vec<_> =
             secrets.map(|secret| RowKey::Secret(secret.holder.clone(), secret.name.clone())).collect();
         secrets.into_iter().for_each(|secret| tx.remove(secret));
-        crate::inbox::forget_person(tx, &actor);
+        crate::inbox::remove_policies_of(tx, &actor);
         Ok(Success::done(Reply::Done))
     }
 }

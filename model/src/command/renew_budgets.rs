@@ -1,12 +1,13 @@
-//! A budget period is over (S10). The entry carries the next one, since nodes may differ in their time zone data.
+//! The replicated command `RenewBudgets` begins a new period for budgets (rule S10 in docs/protocol.md). The entry carries the period's
+//! start and end (its window), because nodes may have different time zone data.
 
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
 use crate::event::EventKind;
 use crate::reply::Reply;
 use crate::spending::{Budget, Period, Spending, Window, budgets};
 use crate::tx::Tx;
 
-/// Sets this window on every budget of this period and zone whose window has passed. May be applied twice.
+/// Resets every budget with this period and time zone whose window has passed. It is safe to apply twice.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RenewBudgets {
     pub period: Period,
@@ -14,10 +15,10 @@ pub struct RenewBudgets {
     pub window: Window,
 }
 
-impl Body for RenewBudgets {
+impl CommandHandler for RenewBudgets {
     const NAME: &'static str = "renew_budgets";
-    const WHO: Who = Who::Nodes;
-    const SINCE: u32 = REVISED_SINCE;
+    const ALLOWED_SENDERS: Senders = Senders::Nodes;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let now = tx.now();

@@ -1,16 +1,24 @@
-//! A host's report about its runners.
+//! The replicated command `Report` applies a host's observations of its runners: starts, pauses and ends.
+//!
+//! An epoch is one start of a runner. A host epoch is the period from a host's admission until it reboots or is fenced. A fence is the
+//! leader's declaration that runners on a silent host are dead, so that they may start elsewhere; it is said to cover those runners. A shim
+//! is the process on a host that supervises one runner and kills it at its deadline. A runner is lost while the cluster cannot tell whether
+//! it runs. An ended runner is settled once it is proven that none of its processes is left. A new boot id may come from a clone of the
+//! machine, so a runner of an earlier boot counts as ended only once that boot has stayed silent. Cluster version 6 fixed bugs of the first
+//! release; until an operator raises a cluster to that version, the old behaviour stays, so that old and new nodes apply entries
+//! identically.
 
 use std::sync::Arc;
 
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
-use crate::end::{self, Next, before};
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
+use crate::end::{self, Next, version_5};
 use crate::event::EventKind;
 use crate::host::{Fence, HostRecord, HostState};
 use crate::id::{Epoch, HostId, RunnerId};
 use crate::identity::Actor;
 use crate::lease::{placed_hold, placed_policy};
-use crate::lifecycle::{self, DECLARED_DEAD, End, HOST_FENCED, HOST_REBOOTED, conclude, recover};
-use crate::limits::bounded;
+use crate::lifecycle::{self, DECLARED_DEAD, End, HOST_FENCED, HOST_REBOOTED, clear_lost, end_epoch};
+use crate::limits::truncate_text;
 use crate::reply::{Code, ObservedKey, Rejected, Reply};
 use crate::restart::LastStart;
 use crate::runner::{Exit, Lost, Marks, RunnerRecord, RunnerState};
@@ -25,9 +33,9 @@ pub const OBSERVATIONS_MAX: usize = 4096;
 pub struct Observation {
     pub runner: RunnerId,
     pub epoch: Epoch,
-    /// Counted by the shim, from 1; a higher one is newer.
+    /// The number of this observation within the epoch. The shim counts from 1, so a higher one is newer.
     pub rev: u64,
-    /// Never pending.
+    /// The runner's state, which is never `Pending`.
     pub state: RunnerState,
     /// 0 until started.
     pub pid: u32,
@@ -47,11 +55,11 @@ pub struct Report {
     pub observations: Vec<Observation>,
 }
 
-impl Body for Report {
+impl CommandHandler for Report {
     const NAME: &'static str = "report";
-    const WHO: Who = Who::ByContent;
+    const ALLOWED_SENDERS: Senders = Senders::Custom;
 
-    fn may(&self, actor: &Actor) -> bool {
+    fn is_allowed_for(&self, actor: &Actor) -> bool {
         *actor == Actor::Host(self.host)
     }
 
@@ -106,30 +114,34 @@ pub(super) fn known_host(tx: &Tx<'_>, id: HostId) -> Result<HostRecord, Rejected
 pub(super) enum ObserveResult {
     /// To be acknowledged: applied, or stale and no longer useful.
     Known,
-    /// A live runner that the cluster knows nothing about (P14).
-    Stranger,
+    /// A live runner that the cluster knows nothing about (rule P14 in docs/protocol.md).
+    UnknownRunner,
 }
 
-/// Applies one observation; it changes nothing unless it is of the current epoch and newer (P2, P15).
+/// Applies one observation; it changes nothing unless it is of the current epoch and newer (rules P2, P15).
 pub(super) fn observe(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> ObserveResult {
-    let revised = tx.state().is_at(REVISED_SINCE);
-    // P22: nodes of the first release would not keep it.
-    if let Some(exit) = observation.exit.as_ref().filter(|exit| !revised && !exit.detail.is_empty()) {
+    let is_version_6 = tx.state().is_at(REVISED_SINCE);
+    // Nodes of the first release would drop `detail`, so it is stored only from cluster version 6 on (rule P22).
+    if let Some(exit) = observation.exit.as_ref().filter(|exit| !is_version_6 && !exit.detail.is_empty()) {
         let exit = Some(Exit { detail: String::new(), ..exit.clone() });
         return observe(tx, host, &Observation { exit, ..observation.clone() });
     }
     let Some(runner) = tx.state().runner(observation.runner).cloned() else {
-        return if observation.state.is_ended() { ObserveResult::Known } else { ObserveResult::Stranger };
+        return if observation.state.is_ended() {
+            ObserveResult::Known
+        } else {
+            ObserveResult::UnknownRunner
+        };
     };
     if runner.epoch != Some(observation.epoch) || runner.host != Some(host) {
-        if revised && observation.state.is_ended() {
-            correct(tx, host, runner, observation);
+        if is_version_6 && observation.state.is_ended() {
+            correct_assumed_end(tx, host, runner, observation);
         }
         return ObserveResult::Known;
     }
     if observation.state.is_ended() && claims_reboot(tx, host, &runner, observation) {
-        if !revised && runner.is_live() {
-            before::end_by_reboot(tx, runner);
+        if !is_version_6 && runner.is_live() {
+            version_5::end_by_reboot(tx, runner);
         }
         return ObserveResult::Known;
     }
@@ -140,7 +152,7 @@ pub(super) fn observe(tx: &mut Tx<'_>, host: HostId, observation: &Observation) 
     if observation.rev < runner.rev {
         return ObserveResult::Known;
     }
-    let mut runner = find(tx, host, runner, observation);
+    let mut runner = mark_found(tx, host, runner, observation);
     if observation.rev > runner.rev || runner.rev == 0 {
         runner.lost = runner.lost.filter(|_| !observation.state.is_ended());
         advance(tx, runner, observation);
@@ -148,8 +160,14 @@ pub(super) fn observe(tx: &mut Tx<'_>, host: HostId, observation: &Observation) 
     ObserveResult::Known
 }
 
-/// Its host reports the runner, so it is not lost (P15); but a delayed report must not hide that the host is not renewing.
-fn find(tx: &mut Tx<'_>, host: HostId, runner: RunnerRecord, observation: &Observation) -> RunnerRecord {
+/// Clears the lost mark of a runner that its host has reported (rule P15). The mark stays if the host is unreachable, since a delayed
+/// report must not hide that.
+fn mark_found(
+    tx: &mut Tx<'_>,
+    host: HostId,
+    runner: RunnerRecord,
+    observation: &Observation,
+) -> RunnerRecord {
     let silent = tx.state().host(host).is_some_and(|host| host.state == HostState::Unreachable);
     if silent && tx.state().is_at(REVISED_SINCE) {
         // A runner that waits for the silence of an earlier boot keeps waiting.
@@ -158,11 +176,11 @@ fn find(tx: &mut Tx<'_>, host: HostId, runner: RunnerRecord, observation: &Obser
         tx.put_runner(runner.clone());
         return runner;
     }
-    // P8: a running process shows that its own boot is back.
+    // A running process shows that the boot that the runner ran under is still alive (rule P8).
     let lives = observation.rev > 0 && !observation.state.is_ended();
     let boot = runner.marks.boot.filter(|_| !lives);
     let found = RunnerRecord { marks: Marks { boot, ..runner.marks }, ..runner };
-    recover(tx, found.clone());
+    clear_lost(tx, found.clone());
     let found = RunnerRecord { lost: None, ..found };
     if boot != runner.marks.boot {
         tx.put_runner(found.clone());
@@ -170,15 +188,16 @@ fn find(tx: &mut Tx<'_>, host: HostId, runner: RunnerRecord, observation: &Obser
     found
 }
 
-/// P8: about an epoch of an earlier boot, the host only knows that it has rebooted.
+/// Whether the reported end says no more than that the host has rebooted, which does not prove that the runner has ended (rule P8).
 fn claims_reboot(tx: &Tx<'_>, host: HostId, runner: &RunnerRecord, observation: &Observation) -> bool {
     let exit = observation.exit.as_ref().map(|exit| exit.reason.as_str());
-    let says = |word: &str| observation.reason == word || exit == Some(word);
+    let has_reason = |word: &str| observation.reason == word || exit == Some(word);
     if tx.state().is_at(REVISED_SINCE) {
-        return runner.marks.boot.is_some() && [HOST_REBOOTED, NOT_WANTED, SHIM_LOST].into_iter().any(says);
+        return runner.marks.boot.is_some()
+            && [HOST_REBOOTED, NOT_WANTED, SHIM_LOST].into_iter().any(has_reason);
     }
     let reboot = tx.state().host(host).and_then(|host| host.rebooted);
-    says(HOST_REBOOTED) && reboot.is_some_and(|reboot| observation.epoch < reboot.at)
+    has_reason(HOST_REBOOTED) && reboot.is_some_and(|reboot| observation.epoch < reboot.at)
 }
 
 /// The reason that a host reports for an epoch that it was told to remove.
@@ -188,7 +207,8 @@ const NOT_WANTED: &str = "not_wanted";
 /// processes.
 const SHIM_LOST: &str = "shim_lost";
 
-/// P15: records the fate of the process tree of an epoch that was closed without proof: it is gone, or its leftovers are named.
+/// Applies an observation of a runner that has ended but is not settled. It either settles the runner or records which processes are left
+/// (rule P15).
 fn settle(tx: &mut Tx<'_>, runner: RunnerRecord, observation: &Observation) {
     if runner.settled || !observation.state.is_ended() || observation.rev < runner.rev {
         return;
@@ -201,26 +221,26 @@ fn settle(tx: &mut Tx<'_>, runner: RunnerRecord, observation: &Observation) {
         if tx.state().is_at(REVISED_SINCE) {
             lifecycle::settle(tx, runner);
         } else {
-            before::settled_late(tx, RunnerRecord { settled: true, ..runner });
+            version_5::settled_late(tx, RunnerRecord { settled: true, ..runner });
         }
     } else if exit != runner.exit {
         tx.put_runner(RunnerRecord { exit, rev: observation.rev, ..runner });
     }
 }
 
-/// The host was unresponsive, so its runner was closed as if that had ended it, and awaits its next start. Until that start, the host's
-/// own report of how the runner ended takes precedence.
-fn correct(tx: &mut Tx<'_>, host: HostId, runner: RunnerRecord, observation: &Observation) {
+/// Handles a late report of how an epoch really ended. The cluster had assumed that the runner died with its host, and has queued it again.
+/// If the real end would not restart it, that end replaces the assumption, unless the runner has been placed since.
+fn correct_assumed_end(tx: &mut Tx<'_>, host: HostId, runner: RunnerRecord, observation: &Observation) {
     let waits = runner.state == RunnerState::Pending && runner.retry.as_ref().is_some_and(|r| r.setbacks > 0);
-    let guessed = |last: &&LastStart| {
-        let guess = [HOST_FENCED, HOST_REBOOTED, DECLARED_DEAD].contains(&last.exit.reason.as_str());
-        guess && last.host == host && last.epoch == observation.epoch
+    let is_assumed_end = |last: &&LastStart| {
+        let assumed = [HOST_FENCED, HOST_REBOOTED, DECLARED_DEAD].contains(&last.exit.reason.as_str());
+        assumed && last.host == host && last.epoch == observation.epoch
     };
-    let Some(last) = runner.earlier.last().filter(|_| waits).filter(guessed).cloned() else { return };
+    let Some(last) = runner.earlier.last().filter(|_| waits).filter(is_assumed_end).cloned() else { return };
     let mut earlier = runner.earlier.clone();
     earlier.pop();
     let started_at = observation.started_at;
-    let as_it_was = RunnerRecord {
+    let before_end = RunnerRecord {
         state: RunnerState::Running,
         epoch: Some(last.epoch),
         host: Some(last.host),
@@ -236,9 +256,9 @@ fn correct(tx: &mut Tx<'_>, host: HostId, runner: RunnerRecord, observation: &Ob
     };
     let how = end_of(observation);
     let clean = how.exit.as_ref().is_none_or(|exit| exit.leftovers.is_empty());
-    let goes_on = matches!(end::decide(&as_it_was, &how, tx.now()), Next::Again { .. });
-    if !(goes_on && clean) {
-        conclude(tx, as_it_was, how);
+    let continues = matches!(end::decide(&before_end, &how, tx.now()), Next::Again { .. });
+    if !(continues && clean) {
+        end_epoch(tx, before_end, how);
     }
 }
 
@@ -247,7 +267,7 @@ fn end_of(observation: &Observation) -> End {
     let exit = observation.exit.as_ref().map(bounded_exit);
     let reason = match &exit {
         Some(exit) if observation.reason.is_empty() => exit.reason.clone(),
-        _ => bounded(&observation.reason),
+        _ => truncate_text(&observation.reason),
     };
     End { state: observation.state, exit, reason, settled: true }
 }
@@ -264,9 +284,10 @@ fn advance(tx: &mut Tx<'_>, mut runner: RunnerRecord, observation: &Observation)
     if observation.fence != Fence::Unknown {
         runner.fence = observation.fence;
     }
-    let revised = tx.state().is_at(REVISED_SINCE);
-    let started_at =
-        observation.started_at.map(|at| if revised { plausible(at, &runner, tx.now()) } else { at });
+    let is_version_6 = tx.state().is_at(REVISED_SINCE);
+    let started_at = observation
+        .started_at
+        .map(|at| if is_version_6 { clamp_start_time(at, &runner, tx.now()) } else { at });
     runner.started_at = started_at.or(runner.started_at);
     // Reports are coalesced: a short run is first reported at its end, but it did start.
     let began = from == RunnerState::Starting && to != from && runner.started_at.is_some();
@@ -275,14 +296,19 @@ fn advance(tx: &mut Tx<'_>, mut runner: RunnerRecord, observation: &Observation)
     }
     if to.is_ended() {
         let how = end_of(observation);
-        if began && revised {
-            // Only its end was reported, but it did run: a `keep` runner has something to lose.
+        if began && is_version_6 {
+            // Only its end was reported, but it did run. That matters because a `keep` runner (one that is never replaced) is restarted if
+            // it never ran.
             runner.state = RunnerState::Running;
         }
-        return if revised { conclude(tx, runner, how) } else { before::end_as_reported(tx, runner, how) };
+        return if is_version_6 {
+            end_epoch(tx, runner, how)
+        } else {
+            version_5::end_as_reported(tx, runner, how)
+        };
     }
     runner.state = to;
-    runner.reason = bounded(&observation.reason);
+    runner.reason = truncate_text(&observation.reason);
     let kind = match (from, to) {
         (RunnerState::Starting, RunnerState::Running | RunnerState::Paused) if !began => {
             Some(EventKind::RunnerStarted)
@@ -297,8 +323,8 @@ fn advance(tx: &mut Tx<'_>, mut runner: RunnerRecord, observation: &Observation)
     tx.put_runner(runner);
 }
 
-/// A host's clock may be off by days: nothing has started before it was asked for, or in the future.
-fn plausible(started_at: Millis, runner: &RunnerRecord, now: Millis) -> Millis {
+/// Clamps a reported start time to between the launch and now, because a host's clock may be off by days.
+fn clamp_start_time(started_at: Millis, runner: &RunnerRecord, now: Millis) -> Millis {
     started_at.max(runner.created_at).min(now)
 }
 
@@ -306,8 +332,13 @@ fn plausible(started_at: Millis, runner: &RunnerRecord, now: Millis) -> Millis {
 const LEFTOVERS_KEPT: usize = 32;
 
 fn bounded_exit(exit: &Exit) -> Exit {
-    let leftovers = exit.leftovers.iter().take(LEFTOVERS_KEPT).map(|text| bounded(text)).collect();
-    Exit { reason: bounded(&exit.reason), detail: bounded(&exit.detail), leftovers, ..exit.clone() }
+    let leftovers = exit.leftovers.iter().take(LEFTOVERS_KEPT).map(|text| truncate_text(text)).collect();
+    Exit {
+        reason: truncate_text(&exit.reason),
+        detail: truncate_text(&exit.detail),
+        leftovers,
+        ..exit.clone()
+    }
 }
 
 #[cfg(test)]
@@ -326,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn a_life_from_start_to_exit() {
+    fn a_runner_is_followed_from_start_to_exit() {
         let (mut lab, host, runner, epoch) = placed();
         lab.report(host, vec![lab.observed(runner, epoch, 1, RunnerState::Running)]).unwrap();
         lab.report(host, vec![lab.observed(runner, epoch, 2, RunnerState::Paused)]).unwrap();
@@ -349,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn a_life_heard_of_at_its_end_has_begun_and_one_without_a_start_has_not() {
+    fn a_first_report_of_an_end_emits_a_start_event_only_if_it_started() {
         let (mut lab, host, runner, epoch) = placed();
         let mut exited = lab.observed(runner, epoch, 3, RunnerState::Terminated);
         exited.exit = Some(Exit { code: Some(0), reason: "exited".into(), ..Exit::default() });
@@ -390,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn p15_only_a_report_that_is_as_new_takes_the_overlay_off() {
+    fn p15_only_an_up_to_date_report_clears_the_lost_mark() {
         let (mut lab, host, runner, epoch) = placed();
         lab.report(host, vec![lab.observed(runner, epoch, 5, RunnerState::Running)]).unwrap();
         lab.connect(host, "boot-a", 2, vec![]);

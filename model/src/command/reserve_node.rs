@@ -1,10 +1,11 @@
-//! `stratavore cluster snapshot`: reserves an identity for the node that will restore the backup (P18, P30).
+//! The replicated command `ReserveNode`, part of `stratavore cluster snapshot`. It reserves a node id and a key for the node that will
+//! restore the backup (rules P18, P30 in docs/protocol.md). A key is identified by the hash of its SubjectPublicKeyInfo (`spki`).
 
 use std::sync::Arc;
 
 use super::init_cluster::register;
 use crate::cluster::ClusterRecord;
-use crate::command::{Body, CommandResult, Success, Who};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::id::NodeId;
 use crate::identity::{Actor, KeyRecord, SpkiHash};
@@ -13,20 +14,21 @@ use crate::row::Row;
 use crate::state::State;
 use crate::tx::Tx;
 
-/// Number of backups whose node agents follow automatically: a month of daily ones. Older ones can be restored too, but each host has to
-/// be told.
+/// How many reserved keys stay valid: enough for a month of daily backups. Agents accept a node restored from one of these automatically.
+/// An older backup can be restored too, but each host must then be told to accept it.
 pub const RESERVED_MAX: usize = 32;
 
-/// Registers a key under the next node id; its private half goes only into a backup. Agents accept only registered nodes (P18), and a
-/// backup's own key is the only one that they know in advance and that no one else holds: a removed node has the CA's key.
+/// Registers a key under the next node id; the private key goes only into the backup. Agents accept only nodes with registered keys
+/// (rule P18), so they must know the restored node's key in advance. A certificate from the CA is not enough, because a removed node knows
+/// the CA's key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReserveNode {
     pub spki: SpkiHash,
 }
 
-impl Body for ReserveNode {
+impl CommandHandler for ReserveNode {
     const NAME: &'static str = "reserve_node";
-    const WHO: Who = Who::People;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let Some(cluster) = tx.state().cluster().cloned() else {
@@ -40,7 +42,7 @@ impl Body for ReserveNode {
         tx.put(Row::Cluster(Arc::new(ClusterRecord { next_node, ..cluster })));
         register(tx, self.spki, Actor::Node(id), None)?;
         tx.event(EventKind::NodeReserved, &format!("node {id}, for whoever restores the backup"));
-        cut_oldest(tx);
+        revoke_oldest(tx);
         Ok(Success::done(Reply::Node(id)))
     }
 }
@@ -55,7 +57,7 @@ pub(crate) fn reserved<'a>(state: &'a State, spki: &SpkiHash) -> Option<&'a KeyR
     state.key(spki).filter(|key| is_reserved(state, key))
 }
 
-fn cut_oldest(tx: &mut Tx<'_>) {
+fn revoke_oldest(tx: &mut Tx<'_>) {
     let reserved = tx.state().keys().filter(|key| is_reserved(tx.state(), key));
     let mut reserved: Vec<_> = reserved.cloned().collect();
     reserved.sort_by(|a, b| a.identity.cmp(&b.identity));
@@ -87,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn p18_a_reserved_key_is_nobodys_until_a_restore_takes_its_place() {
+    fn p18_a_reserved_key_admits_nobody_until_a_restore_uses_it() {
         let mut lab = Lab::new();
         assert_eq!(reserve(&mut lab, [50; 32]), Ok(Reply::Node(NodeId(2))));
         assert_eq!(reserve(&mut lab, [50; 32]), Ok(Reply::Node(NodeId(2))), "a retry gets the same");
@@ -106,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_backups_count() {
+    fn only_the_newest_reserved_keys_stay_valid() {
         let mut lab = Lab::new();
         let key = |n: usize| [u8::try_from(n + 100).unwrap(); 32];
         for n in 0..=RESERVED_MAX {

@@ -1,11 +1,12 @@
-//! `stratavore budget reset` and `remove`. The bill stays as it is.
+//! The replicated command `ResetBudget`, behind `stratavore budget reset` and `budget remove`. It does not change the record of what was
+//! spent. A budget's scope names whose spending it counts, such as `global` or `project:NAME`.
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
 use crate::event::EventKind;
-use crate::limits::bounded;
+use crate::limits::truncate_text;
 use crate::reply::{Code, Rejected, Reply};
 use crate::row::RowKey;
 use crate::spending::{Budget, Period, Spending, Unit, budgets};
@@ -15,39 +16,39 @@ use crate::tx::Tx;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ResetBudget {
     pub scope: String,
-    /// None: any.
+    /// Selects the budgets of this period. `None` selects all, here and in `unit`.
     pub period: Option<Period>,
     pub unit: Option<Unit>,
     pub remove: bool,
 }
 
-impl Body for ResetBudget {
+impl CommandHandler for ResetBudget {
     const NAME: &'static str = "reset_budget";
-    const WHO: Who = Who::People;
-    const SINCE: u32 = REVISED_SINCE;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
     }
 
-    fn tell(&self, audit: &mut Arguments) {
-        audit.words("scope", [&self.scope]);
-        audit.words("period", self.period.map(Period::as_str));
-        audit.words("unit", self.unit.map(Unit::as_str));
+    fn audit_arguments(&self, audit: &mut Arguments) {
+        audit.add_quoted("scope", [&self.scope]);
+        audit.add_quoted("period", self.period.map(Period::as_str));
+        audit.add_quoted("unit", self.unit.map(Unit::as_str));
         audit.add("removed", self.remove);
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let is_meant = |it: &&Budget| {
+        let is_selected = |it: &&Budget| {
             self.period.is_none_or(|period| period == it.period)
                 && self.unit.is_none_or(|unit| unit == it.unit)
         };
-        let meant: Vec<_> = budgets(tx.state(), Some(&self.scope)).filter(is_meant).cloned().collect();
-        if meant.is_empty() {
-            let message = format!("scope {:?} has no such budget", bounded(&self.scope));
+        let selected: Vec<_> = budgets(tx.state(), Some(&self.scope)).filter(is_selected).cloned().collect();
+        if selected.is_empty() {
+            let message = format!("scope {:?} has no such budget", truncate_text(&self.scope));
             return Err(Rejected::new(Code::BudgetNotFound, message, "stratavore budget status"));
         }
-        for budget in meant {
+        for budget in selected {
             let kind = if self.remove { EventKind::BudgetRemoved } else { EventKind::BudgetRenewed };
             Budget::event(&self.scope, tx, kind, &budget.to_string());
             if self.remove {

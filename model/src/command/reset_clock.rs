@@ -1,13 +1,16 @@
-//! `stratavore cluster clock reset` (P4).
+//! The replicated command `ResetClock`, behind `stratavore cluster clock reset` (rule P4 in docs/protocol.md). Cluster time is the
+//! replicated clock, which follows the leader's timestamps in the log. No other command sets it back.
+//!
+//! The clock's `dedup_floor` is the time before which request ids are refused, because their replies may have been forgotten.
 
 use std::sync::Arc;
 
 use serde::Serialize;
 
-use super::raise_incarnation::void_unused_tokens;
+use super::raise_incarnation::revoke_unused_tokens;
 use crate::audit::Arguments;
 use crate::cluster::{ClockRecord, ClusterRecord};
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
 use crate::dedup::WINDOW_MS;
 use crate::event::EventKind;
 use crate::reply::{Rejected, Reply};
@@ -15,38 +18,38 @@ use crate::row::Row;
 use crate::time::Millis;
 use crate::tx::Tx;
 
-/// Sets state time back after a wrong clock drove it ahead; this revokes unused tokens.
+/// Sets cluster time back after a wrong clock drove it ahead; this revokes unused tokens.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ResetClock {
-    /// [`Self::BY_LEADER`], or before cluster version 6 the time of the node that received the request.
+    /// The new time. It is [`Self::BY_LEADER`] or, before cluster version 6, the time of the node that received the request.
     pub to: Millis,
 }
 
 impl ResetClock {
-    /// Resets to the leader's timestamp, the only clock that counts (P4). The same for every attempt, so that a retry is recognized
-    /// (P25).
+    /// The value of `to` that means the leader's timestamp on this entry (rule P4). Unlike a real time it is the same in every attempt, so
+    /// a retry is recognised (rule P25).
     pub const BY_LEADER: Millis = Millis(0);
 }
 
-impl Body for ResetClock {
+impl CommandHandler for ResetClock {
     const NAME: &'static str = "reset_clock";
-    const WHO: Who = Who::People;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
     }
 
-    fn tell(&self, audit: &mut Arguments) {
+    fn audit_arguments(&self, audit: &mut Arguments) {
         if self.to != Self::BY_LEADER {
             audit.add("to_ms", self.to.0);
         }
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let (clock, revised) = (tx.state().clock(), tx.state().is_at(REVISED_SINCE));
-        let to = if revised && self.to == Self::BY_LEADER { tx.stamp } else { self.to };
+        let (clock, is_version_6) = (tx.state().clock(), tx.state().is_at(REVISED_SINCE));
+        let to = if is_version_6 && self.to == Self::BY_LEADER { tx.stamp } else { self.to };
         if to >= clock.now && self.to == Self::BY_LEADER {
-            // The clock already has the requested value.
+            // Cluster time is not ahead of the leader's clock, so there is nothing to do.
             return Ok(Success::done(Reply::Done));
         }
         if to >= clock.now {
@@ -55,9 +58,9 @@ impl Body for ResetClock {
             return Err(Rejected::bad_argument("to", message, "time that is behind moves forward by itself"));
         }
         let reason = format!("the cluster's time was lowered from {} to {to}", clock.now);
-        // The wrong time caused requests less than a day old to be forgotten: any request before this moment may be one of them (P25).
-        // With a higher floor, every fresh id would count as forgotten.
-        let known_from = if revised { to } else { to.minus(WINDOW_MS) };
+        // The wrong time may have made the cluster forget any request up to now, so the floor is lowered no further than the new time
+        // (rule P25). It must be lowered that far, or every fresh id would be refused.
+        let known_from = if is_version_6 { to } else { to.minus(WINDOW_MS) };
         tx.put_clock(ClockRecord {
             now: to,
             age: clock.age.min(to),
@@ -65,12 +68,12 @@ impl Body for ResetClock {
         });
         end_maintenance(tx, to);
         tx.event(EventKind::SystemAlert, &reason);
-        void_unused_tokens(tx);
+        revoke_unused_tokens(tx);
         Ok(Success::done(Reply::Done))
     }
 }
 
-/// P4: maintenance that has ended must not resume when the clock is set back before its end time.
+/// Maintenance that has ended must not resume when the clock is set back before its end time (rule P4).
 fn end_maintenance(tx: &mut Tx<'_>, now: Millis) {
     let Some(cluster) = tx.state().cluster().filter(|cluster| cluster.maintenance.is_some()).cloned() else {
         return;
@@ -87,7 +90,7 @@ mod tests {
     use crate::{Code, Command, DAY_MS, Role};
 
     #[test]
-    fn p4_goes_back_and_voids_tokens() {
+    fn p4_a_reset_lowers_the_time_and_revokes_tokens() {
         let mut lab = Lab::new();
         let right = lab.state.now();
         lab.pass(400 * DAY_MS);
@@ -103,7 +106,7 @@ mod tests {
     const BY_LEADER: Command = Command::ResetClock(ResetClock { to: ResetClock::BY_LEADER });
 
     #[test]
-    fn p4_the_leaders_stamp_is_what_it_is_lowered_to() {
+    fn p4_the_time_is_lowered_to_the_leaders_timestamp() {
         let mut lab = Lab::new();
         let right = lab.state.now();
         lab.pass(3 * DAY_MS);

@@ -1,12 +1,14 @@
-//! `stratavore restart`: same id, new epoch.
+//! The replicated command `Restart`, behind `stratavore restart`. The runner keeps its id and gets a new epoch, which identifies one start.
+//! A runner is lost while the cluster cannot tell whether it runs. An ended runner is settled once it is proven that none of its processes
+//! is left. A project may have only so many runners at once; a runner that counts towards that limit is `admitted` and holds a quota place.
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, CommandResult, Growth, REVISED_SINCE, Success, Who, hash};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
 use crate::dedup::StoredReply;
 use crate::event::EventKind;
-use crate::lifecycle::{After, ask_to_stop, requeue};
+use crate::lifecycle::{AfterStop, ask_to_stop, requeue};
 use crate::query::resolve_runner;
 use crate::reply::{Code, Rejected, Reply};
 use crate::restart::Retry;
@@ -22,24 +24,24 @@ pub struct Restart {
     pub runner: String,
 }
 
-impl Body for Restart {
+impl CommandHandler for Restart {
     const NAME: &'static str = "restart";
-    const WHO: Who = Who::People;
-    const GROWTH: Growth = Growth::Start;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
+    const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenNearlyFull;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
     }
 
-    fn tell(&self, audit: &mut Arguments) {
-        audit.words("runner", [&self.runner]);
+    fn audit_arguments(&self, audit: &mut Arguments) {
+        audit.add_quoted("runner", [&self.runner]);
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let runner = resolve_runner(tx.state(), &self.runner)?.clone();
         let id = runner.id;
-        check_known(tx, &runner)?;
-        let retry = runner.retry.clone().map(Retry::by_hand);
+        check_command_is_known(tx, &runner)?;
+        let retry = runner.retry.clone().map(Retry::reset_counts);
         if runner.lost.is_some() {
             let message = format!("the host of runner {} does not answer, so it may still run", runner.name);
             let next = "wait for the host, or end the record with `stratavore kill --force`";
@@ -51,13 +53,13 @@ impl Body for Restart {
                 check_restartable(tx, &runner)?;
                 owner::check_still_owns(tx.state(), &runner)?;
                 let stop_request_id = tx.request_id.or(runner.stop_request_id);
-                requeue(tx, RunnerRecord { stop_request_id, retry, ..runner }, BY_HAND);
+                requeue(tx, RunnerRecord { stop_request_id, retry, ..runner }, REQUESTED_BY_USER);
             }
             RunnerState::Starting | RunnerState::Running | RunnerState::Paused | RunnerState::Stopping => {
                 if runner.retry != retry {
                     tx.put_runner(RunnerRecord { retry: retry.clone(), ..runner.clone() });
                 }
-                ask_to_stop(tx, RunnerRecord { retry, ..runner }, false, After::Restart);
+                ask_to_stop(tx, RunnerRecord { retry, ..runner }, false, AfterStop::Restart);
             }
         }
         Ok(Success { reply: Reply::Restarted(id), stored: StoredReply::Restarted(id) })
@@ -65,7 +67,7 @@ impl Body for Restart {
 }
 
 /// The reason of a start that a person asked for.
-const BY_HAND: &str = "asked for";
+const REQUESTED_BY_USER: &str = "asked for";
 
 /// Cuts short the runner's back-off.
 fn start_at_once(tx: &mut Tx<'_>, runner: RunnerRecord) {
@@ -74,13 +76,13 @@ fn start_at_once(tx: &mut Tx<'_>, runner: RunnerRecord) {
     if tx.state().runner(runner.id).is_some_and(waits) {
         let reason = if runner.admitted { String::new() } else { runner.reason.clone() };
         let runner = RunnerRecord { reason, ..runner };
-        tx.runner_event(EventKind::RunnerRestarted, &runner, BY_HAND);
+        tx.runner_event(EventKind::RunnerRestarted, &runner, REQUESTED_BY_USER);
         tx.put_runner(runner);
     }
 }
 
-/// P14: the cluster does not know the command of a runner that a host brought, and running a different one is not a restart.
-fn check_known(tx: &Tx<'_>, runner: &RunnerRecord) -> Result<(), Rejected> {
+/// Refuses a runner that the cluster knows only from a host's report, because its command is unknown (rule P14 in docs/protocol.md).
+fn check_command_is_known(tx: &Tx<'_>, runner: &RunnerRecord) -> Result<(), Rejected> {
     if !runner.is_command_unknown() || !tx.state().is_at(REVISED_SINCE) {
         return Ok(());
     }
@@ -124,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ended_one_gets_a_new_epoch_under_its_id() {
+    fn an_ended_runner_gets_a_new_epoch_and_keeps_its_id() {
         let (mut lab, host, runner, first) = running();
         lab.report(host, vec![lab.observed(runner, first, 2, RunnerState::Failed)]).unwrap();
         lab.restart(runner).unwrap();
@@ -137,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_live_one_is_stopped_first() {
+    fn a_live_runner_is_stopped_first() {
         let (mut lab, host, runner, epoch) = running();
         lab.restart(runner).unwrap();
         let want = DesiredWant::Stop { force: false, reason: "restarted".into() };
@@ -148,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kill_afterwards_takes_the_restart_back() {
+    fn a_later_kill_cancels_the_restart() {
         let (mut lab, host, runner, epoch) = running();
         lab.restart(runner).unwrap();
         lab.kill(&[runner], false).unwrap();
@@ -157,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_leaves_processes_behind_is_not_started_again() {
+    fn a_runner_that_leaves_processes_behind_is_not_restarted() {
         let (mut lab, host, runner, epoch) = running();
         lab.restart(runner).unwrap();
         let mut exited = lab.observed(runner, epoch, 2, RunnerState::Terminated);
@@ -182,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn never_while_the_old_start_may_live() {
+    fn a_restart_is_refused_while_the_old_start_may_still_run() {
         let (mut lab, host, runner, epoch) = running();
         lab.unreachable(host).unwrap();
         assert_eq!(lab.restart(runner).unwrap_err().code, Code::HostDisconnected);

@@ -1,4 +1,6 @@
-//! `stratavore token revoke` of an API token, and `stratavore users devices --remove`.
+//! The replicated command `RevokeBearer`, behind `stratavore token revoke` for an API token and `stratavore users devices --remove`. A
+//! bearer is a secret that replaces a client certificate: an API token, the cookie of an admitted browser (a device), or a one-time link
+//! that admits a device.
 
 use std::sync::Arc;
 
@@ -7,7 +9,7 @@ use serde::Serialize;
 use super::RemoveUser;
 use crate::audit::Arguments;
 use crate::bearer::{self, Bearer, BearerKind, id_of};
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::identity::{Actor, KeyRecord, SpkiHash};
 use crate::reply::{Code, Rejected};
@@ -20,16 +22,16 @@ pub struct RevokeBearer {
     pub key: SpkiHash,
 }
 
-impl Body for RevokeBearer {
+impl CommandHandler for RevokeBearer {
     const NAME: &'static str = "revoke_bearer";
-    const WHO: Who = Who::People;
-    const SINCE: u32 = REVISED_SINCE;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
     }
 
-    fn tell(&self, audit: &mut Arguments) {
+    fn audit_arguments(&self, audit: &mut Arguments) {
         audit.add("id", id_of(&self.key));
     }
 
@@ -45,7 +47,8 @@ impl Body for RevokeBearer {
         }
         if let (BearerKind::Token, Actor::User(user)) = (bearer.kind, &key.identity) {
             tx.event(EventKind::TokenRevoked, &format!("token {id}"));
-            // This also removes the secrets and join tokens that were created with it.
+            // Each API token acts as its own user. Removing that user also removes the secrets and join tokens that were created with the
+            // token.
             RemoveUser { user: user.clone() }.apply(tx)?;
         } else {
             tx.event(EventKind::DeviceRemoved, &format!("device {id} of {}", key.identity));

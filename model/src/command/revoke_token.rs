@@ -1,9 +1,9 @@
-//! `stratavore token revoke`.
+//! The replicated command `RevokeToken`, behind `stratavore token revoke` for a join token.
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, CommandResult, Success, Who, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::id::TokenId;
 use crate::reply::{Code, Rejected};
@@ -17,15 +17,15 @@ pub struct RevokeToken {
     pub id: TokenId,
 }
 
-impl Body for RevokeToken {
+impl CommandHandler for RevokeToken {
     const NAME: &'static str = "revoke_token";
-    const WHO: Who = Who::People;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
     }
 
-    fn tell(&self, audit: &mut Arguments) {
+    fn audit_arguments(&self, audit: &mut Arguments) {
         audit.add("token", self.id);
     }
 
@@ -58,7 +58,7 @@ mod tests {
     use crate::{Command, Role};
 
     #[test]
-    fn an_unused_one_becomes_useless() {
+    fn a_revoked_token_cannot_be_redeemed() {
         let mut lab = Lab::new();
         let token = lab.token(Role::User);
         let revoke = Command::RevokeToken(RevokeToken { id: token });
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn a_used_or_unknown_one_is_refused() {
+    fn a_used_or_unknown_token_cannot_be_revoked() {
         let mut lab = Lab::new();
         let token = lab.token(Role::User);
         lab.join_user(token, "bob").unwrap();

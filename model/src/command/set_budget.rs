@@ -1,9 +1,11 @@
-//! `stratavore budget set`.
+//! The replicated command `SetBudget`, behind `stratavore budget set`. A budget's scope names whose spending it counts, such as `global` or
+//! `project:NAME`. Its window is the current period. A grant is a part of a budget that a host may spend without asking again. The bill is
+//! the record of all spending by day.
 
 use crate::audit::Arguments;
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
 use crate::event::EventKind;
-use crate::limits::bounded;
+use crate::limits::truncate_text;
 use crate::query::known_project;
 use crate::reply::{Code, Rejected, Reply};
 use crate::session;
@@ -23,28 +25,29 @@ pub struct SetBudget {
     pub period: Period,
     pub unit: Unit,
     pub amount: u64,
-    /// None: unchanged, or `park` for a new budget.
+    /// What happens to a request that the budget does not cover. `None` keeps the present action; a new budget then gets `park`, which
+    /// makes the session wait.
     pub action: Option<Action>,
     pub time_zone: String,
     /// The current period in that zone.
     pub window: Window,
 }
 
-impl Body for SetBudget {
+impl CommandHandler for SetBudget {
     const NAME: &'static str = "set_budget";
-    const WHO: Who = Who::People;
-    const SINCE: u32 = REVISED_SINCE;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(&(&self.scope, self.period, self.unit, self.amount, self.action))
     }
 
-    fn tell(&self, audit: &mut Arguments) {
-        audit.words("scope", [&self.scope]);
+    fn audit_arguments(&self, audit: &mut Arguments) {
+        audit.add_quoted("scope", [&self.scope]);
         audit.add("period", self.period.as_str());
         audit.add(self.unit.as_str(), self.amount);
-        audit.words("action", self.action.map(Action::as_str));
-        audit.words("time_zone", [&self.time_zone]);
+        audit.add_quoted("action", self.action.map(Action::as_str));
+        audit.add_quoted("time_zone", [&self.time_zone]);
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
@@ -56,7 +59,7 @@ impl Body for SetBudget {
             let message = format!("there are {BUDGETS_MAX} budgets already");
             return Err(Rejected::new(Code::TooMany, message, "stratavore budget remove"));
         }
-        let running = before.filter(|before| before.window.contains(tx.now()));
+        let current = before.filter(|before| before.window.contains(tx.now()));
         let mut budget = Budget {
             scope: self.scope.clone(),
             period: self.period,
@@ -65,14 +68,14 @@ impl Body for SetBudget {
             action: self.action.or_else(|| before.map(|before| before.action)).unwrap_or(Action::Park),
             time_zone: self.time_zone.clone(),
             // Hosts hold grants until the end time that they were given, so a new zone applies from the next window on.
-            window: running.map_or(self.window, |running| running.window),
-            opened: running.map_or_else(|| tx.epoch(), |running| running.opened),
-            spent: running.map_or_else(|| self.billed(state), |running| running.spent),
-            granted: running.map_or(0, |running| running.granted),
+            window: current.map_or(self.window, |current| current.window),
+            opened: current.map_or_else(|| tx.epoch(), |current| current.opened),
+            spent: current.map_or_else(|| self.billed(state), |current| current.spent),
+            granted: current.map_or(0, |current| current.granted),
             wanted: 0,
-            warned: running
-                .filter(|running| running.amount >= self.amount)
-                .map_or(0, |running| running.warned),
+            warned: current
+                .filter(|current| current.amount >= self.amount)
+                .map_or(0, |current| current.warned),
         };
         Budget::event(&self.scope, tx, EventKind::BudgetSet, &budget.to_string());
         for (kind, reason) in budget.warnings(false) {
@@ -107,7 +110,7 @@ impl SetBudget {
                 Rejected::new(Code::BudgetNotFound, format!("there is no user {name}"), next)
             }),
             _ => {
-                let message = format!("{:?} is no scope", bounded(&self.scope));
+                let message = format!("{:?} is no scope", truncate_text(&self.scope));
                 Err(Rejected::bad_argument(
                     "scope",
                     message,
@@ -117,7 +120,8 @@ impl SetBudget {
         }
     }
 
-    /// The billed amount for the days that began within the window. The bill does not track sessions.
+    /// What the bill shows for the days that began within the window. It is 0 for a session's budget, because the bill does not track
+    /// sessions.
     fn billed(&self, state: &State) -> u64 {
         let is_in_scope = |charge: &&Charge| match self.scope.split_once(':') {
             Some(("project", name)) => charge.project == name,

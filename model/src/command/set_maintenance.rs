@@ -1,4 +1,7 @@
-//! `stratavore cluster maintenance` (P13).
+//! The replicated command `SetMaintenance`, behind `stratavore cluster maintenance` (rule P13 in docs/protocol.md). A runner's hold is how
+//! long it may keep running while its host has no contact with the leader. Maintenance is an announced absence of the nodes, during which
+//! leases and holds are extended (widened). A fence is the leader's declaration that runners on a silent host are dead, so that they may
+//! start elsewhere; it is said to cover those runners.
 
 use std::sync::Arc;
 
@@ -6,7 +9,7 @@ use serde::Serialize;
 
 use crate::audit::Arguments;
 use crate::cluster::{ClusterRecord, Maintenance};
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::host::{HostLease, HostRecord, HostState};
 use crate::identity::Actor;
@@ -15,19 +18,19 @@ use crate::reply::{Code, Rejected, Reply};
 use crate::row::Row;
 use crate::tx::Tx;
 
-/// Extends every finite hold for a while, so that a planned absence of the control plane ends nothing. Maintenance that a node sets
-/// before it stops is automatic: the leader ends only that kind on its own.
+/// Extends every hold for a while, so that no runner stops while the nodes are away. If a node sends this before it stops, the maintenance
+/// is automatic, and the leader may end it early. Only a person can end what a person has set.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct SetMaintenance {
-    /// From now on; 0 ends it.
+    /// How long the maintenance lasts from now; 0 ends it.
     pub for_ms: u64,
 }
 
-impl Body for SetMaintenance {
+impl CommandHandler for SetMaintenance {
     const NAME: &'static str = "set_maintenance";
-    const WHO: Who = Who::ByContent;
+    const ALLOWED_SENDERS: Senders = Senders::Custom;
 
-    fn may(&self, actor: &Actor) -> bool {
+    fn is_allowed_for(&self, actor: &Actor) -> bool {
         !matches!(actor, Actor::Host(_))
     }
 
@@ -35,7 +38,7 @@ impl Body for SetMaintenance {
         hash::<Self>(self)
     }
 
-    fn tell(&self, audit: &mut Arguments) {
+    fn audit_arguments(&self, audit: &mut Arguments) {
         audit.add("for_ms", self.for_ms);
     }
 
@@ -49,8 +52,8 @@ impl Body for SetMaintenance {
         }
         let now = tx.now();
         let automatic = matches!(tx.actor, Actor::Node(_));
-        let a_persons = cluster.maintenance.filter(|present| !present.automatic && now < present.until);
-        if a_persons.is_some() && !matches!(tx.actor, Actor::User(_)) {
+        let set_by_person = cluster.maintenance.filter(|present| !present.automatic && now < present.until);
+        if set_by_person.is_some() && !matches!(tx.actor, Actor::User(_)) {
             let message = "maintenance was set by a person, and lasts as long as that person said";
             return Err(Rejected::new(Code::NotAllowed, message, "it ends by itself, or with --end"));
         }
@@ -62,21 +65,24 @@ impl Body for SetMaintenance {
         };
         tx.event(EventKind::ClusterMaintenance, &format!("for {} ms", self.for_ms));
         tx.put(Row::Cluster(Arc::new(ClusterRecord { maintenance, ..cluster })));
-        widen_all(tx, self.for_ms);
+        extend_all_leases(tx, self.for_ms);
         Ok(Success::done(Reply::Done))
     }
 }
 
-/// From this entry on, any host may be granted this extension; each host's row remembers the largest until the host proves that it has
-/// ended.
-fn widen_all(tx: &mut Tx<'_>, widen_ms: u64) {
-    // An unresponsive host is granted nothing; when it is reachable again, its row records the extension first.
-    let revised = tx.state().is_at(REVISED_SINCE);
-    let heard =
-        |host: &HostRecord| host.state == HostState::Ready || (!revised && host.state != HostState::Removed);
-    let narrower =
-        |host: &&HostRecord| host.host_epoch.is_some() && heard(host) && host.lease.widened_ms < widen_ms;
-    let hosts: Vec<_> = tx.state().hosts().filter(narrower).cloned().collect();
+/// Records the extension in the row of each host that may be granted it from now on. A row keeps the largest extension until the host
+/// confirms that it has dropped it.
+fn extend_all_leases(tx: &mut Tx<'_>, widen_ms: u64) {
+    // An unreachable host is granted nothing, so it is skipped; its row gets the extension when it is reachable again. Clusters before
+    // version 6 do not skip it.
+    let is_version_6 = tx.state().is_at(REVISED_SINCE);
+    let may_get_grants = |host: &HostRecord| {
+        host.state == HostState::Ready || (!is_version_6 && host.state != HostState::Removed)
+    };
+    let needs_extension = |host: &&HostRecord| {
+        host.host_epoch.is_some() && may_get_grants(host) && host.lease.widened_ms < widen_ms
+    };
+    let hosts: Vec<_> = tx.state().hosts().filter(needs_extension).cloned().collect();
     for host in hosts {
         tx.put_host(HostRecord { lease: HostLease { widened_ms: widen_ms, ..host.lease }, ..host });
     }
@@ -104,7 +110,7 @@ mod tests {
         assert_eq!(grant_terms(&lab.state, a).unwrap().widen_ms, 20 * MINUTE);
         assert!(lab.fence(a, HOLD_WAITED, &[runner]).is_err());
         assert!(lab.fence(a, LEASE_WAITED, &[starting]).is_err());
-        // Expired: no more extended grants, but only the host's report removes the extension.
+        // The maintenance has expired, so new grants are not extended. But a fence still waits longer until the host confirms that.
         lab.pass(21 * MINUTE);
         lab.cordon("b", true).unwrap();
         let terms = grant_terms(&lab.state, a).unwrap();
@@ -118,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn p13_a_host_that_says_so_during_maintenance_stays_wide() {
+    fn p13_a_confirmation_during_maintenance_keeps_the_extension() {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
         let (a, _) = lab.two_hosts(4);
@@ -126,7 +132,7 @@ mod tests {
         lab.maintenance(20 * MINUTE).unwrap();
         lab.lease_bounded(a).unwrap();
         assert_eq!(coverable(&lab.state, a)[0].hold_ms, 20 * MINUTE + 120_000);
-        // A new host epoch under the same boot is granted no less.
+        // A new host epoch during maintenance gets the extension too.
         lab.connect(a, "boot-a2", 2, vec![]);
         assert_eq!(lab.state.host(a).unwrap().lease.widened_ms, 20 * MINUTE);
         lab.maintenance(0).unwrap();
@@ -152,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn p4_a_proof_from_before_maintenance_narrows_nothing_whatever_the_clock_says() {
+    fn p4_a_confirmation_from_before_maintenance_is_refused() {
         let mut lab = Lab::new();
         let (a, _) = lab.two_hosts(4);
         let host_epoch = lab.state.host(a).unwrap().host_epoch.unwrap();
@@ -200,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn p13_only_what_ends_by_itself_needs_maintenance() {
+    fn p13_only_runners_with_deadlines_need_maintenance() {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
         let alone = lab.host("a", 4);

@@ -1,13 +1,13 @@
-//! `stratavored run --advertise`: where a node listens, and which version it is.
+//! The replicated command `SetNodeAddress` records where a node listens (`stratavored run --advertise`) and which version it runs.
 
 use std::net::IpAddr;
 
 use super::finalize::check_new_enough;
 use crate::cluster::{NodeAddresses, NodeRecord};
-use crate::command::{Body, CommandResult, Success, Who};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::id::NodeId;
 use crate::identity::Actor;
-use crate::limits::bounded;
+use crate::limits::truncate_text;
 use crate::reply::{Code, Rejected, Reply};
 use crate::row::Row;
 use crate::tx::Tx;
@@ -18,16 +18,16 @@ pub struct SetNodeAddress {
     pub node: NodeId,
     pub addresses: NodeAddresses,
     pub version: String,
-    /// P22: the newest cluster version that the node's program can apply.
+    /// The newest cluster version that the node's program can apply (rule P22 in docs/protocol.md).
     pub max_version: u32,
 }
 
-impl Body for SetNodeAddress {
+impl CommandHandler for SetNodeAddress {
     const NAME: &'static str = "set_node_address";
-    const WHO: Who = Who::ByContent;
+    const ALLOWED_SENDERS: Senders = Senders::Custom;
 
-    fn may(&self, actor: &Actor) -> bool {
-        *actor == Actor::Node(self.node) || Who::People.includes(actor)
+    fn is_allowed_for(&self, actor: &Actor) -> bool {
+        *actor == Actor::Node(self.node) || Senders::Users.includes(actor)
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
@@ -40,14 +40,15 @@ impl Body for SetNodeAddress {
         check_new_enough(tx.state().cluster().map_or(1, |cluster| cluster.version), self.max_version)?;
         self.check_reach(tx)?;
         let max_version = self.max_version;
-        let (addresses, version) = (self.addresses.clone(), bounded(&self.version));
+        let (addresses, version) = (self.addresses.clone(), truncate_text(&self.version));
         tx.put(Row::from(NodeRecord { addresses, version, max_version, ..node }));
         Ok(Success::done(Reply::Node(self.node)))
     }
 }
 
 impl SetNodeAddress {
-    /// P21: members may move from loopback to real addresses, one at a time, but not back.
+    /// Refuses a loopback address if another node has a remote one. Nodes may move from loopback to remote addresses one at a time, but not
+    /// back (rule P21).
     fn check_reach(&self, tx: &Tx<'_>) -> Result<(), Rejected> {
         let other = other_reach(tx, Reach::Loopback, Some(self.node));
         let Some(other) = other.filter(|_| Reach::of(&self.addresses) == Reach::Loopback) else {
@@ -60,7 +61,7 @@ impl SetNodeAddress {
     }
 }
 
-/// P21: which addresses a member can be dialled at.
+/// From where a node's address can be reached (rule P21).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reach {
     /// From this machine only.
@@ -69,12 +70,12 @@ pub(super) enum Reach {
 }
 
 impl Reach {
-    /// Judged by the address that its peers dial. Any name but `localhost` counts as remote.
+    /// Classifies the node's Raft address, which its peers connect to. Any name but `localhost` counts as remote.
     pub(super) fn of(addresses: &NodeAddresses) -> Self {
         let host = addresses.raft.rsplit_once(':').map_or(addresses.raft.as_str(), |(host, _)| host);
         let host = host.trim_start_matches('[').trim_end_matches(']');
         let here = match host.parse::<IpAddr>() {
-            // An unspecified address means the dialler's own machine.
+            // Connecting to an unspecified address, such as 0.0.0.0, reaches the caller's own machine.
             Ok(ip) => ip.is_loopback() || ip.is_unspecified(),
             Err(_) => host.is_empty() || host.eq_ignore_ascii_case("localhost"),
         };
@@ -110,7 +111,7 @@ mod tests {
     use crate::lab::Lab;
 
     #[test]
-    fn a_node_moves_itself_only() {
+    fn a_node_may_change_only_its_own_address() {
         let mut lab = Lab::new();
         let addresses = NodeAddresses { grpc: "10.0.0.1:50051".into(), ..NodeAddresses::default() };
         let set = |node| {

@@ -1,30 +1,30 @@
-//! `stratavore prices set`.
+//! The replicated command `SetPrices`, behind `stratavore prices set`. The price list gives the cost of each model's tokens.
 
 use crate::audit::Arguments;
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::reply::Reply;
 use crate::spending::{Prices, Spending};
 use crate::tx::Tx;
 
-/// Replaces the price list by one that the proposing node has read.
+/// Replaces the price list. The proposing node has already parsed and checked the text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SetPrices {
     pub date: String,
     pub text: String,
 }
 
-impl Body for SetPrices {
+impl CommandHandler for SetPrices {
     const NAME: &'static str = "set_prices";
-    const WHO: Who = Who::People;
-    const SINCE: u32 = REVISED_SINCE;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(&self.text)
     }
 
-    fn tell(&self, audit: &mut Arguments) {
-        audit.words("date", [&self.date]);
+    fn audit_arguments(&self, audit: &mut Arguments) {
+        audit.add_quoted("date", [&self.date]);
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {

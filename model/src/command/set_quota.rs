@@ -1,4 +1,6 @@
-//! `stratavore quotas set`.
+//! The replicated command `SetQuota`, behind `stratavore quotas set` for a project's `max-runners`. A project may have only so many runners
+//! at once; a runner that counts towards that limit is `admitted` and holds a quota place. `god` is an operator's reason for exempting a
+//! runner from quotas and budgets, and is empty for other runners.
 
 use std::cmp::Reverse;
 
@@ -6,7 +8,7 @@ use serde::Serialize;
 
 use super::create_project::check_quota;
 use crate::audit::Arguments;
-use crate::command::{Body, CommandResult, Growth, REVISED_SINCE, Success, Who, hash};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::id::ProjectName;
 use crate::lifecycle::admit_waiting;
@@ -23,10 +25,10 @@ pub struct SetQuota {
     pub max_runners: u32,
 }
 
-impl Body for SetQuota {
+impl CommandHandler for SetQuota {
     const NAME: &'static str = "set_quota";
-    const WHO: Who = Who::People;
-    const GROWTH: Growth = Growth::Optional;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
+    const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
@@ -36,7 +38,7 @@ impl Body for SetQuota {
         Some(&self.project)
     }
 
-    fn tell(&self, audit: &mut Arguments) {
+    fn audit_arguments(&self, audit: &mut Arguments) {
         audit.add("project", &self.project);
         audit.add("max_runners", self.max_runners);
     }
@@ -48,7 +50,7 @@ impl Body for SetQuota {
         tx.put(Row::from(ProjectRecord { max_runners: self.max_runners, ..project }));
         tx.project_event(EventKind::QuotaSet, &self.project, &reason);
         if tx.state().is_at(REVISED_SINCE) {
-            self.withdraw(tx);
+            self.withdraw_surplus_places(tx);
         }
         admit_waiting(tx, &self.project);
         Ok(Success::project(self.project.clone()))
@@ -56,8 +58,8 @@ impl Body for SetQuota {
 }
 
 impl SetQuota {
-    /// Withdraws unused quota places above the quota, from the latest arrivals first.
-    fn withdraw(&self, tx: &mut Tx<'_>) {
+    /// If more runners are admitted than the new quota allows, takes the quota places of pending ones back, newest first.
+    fn withdraw_surplus_places(&self, tx: &mut Tx<'_>) {
         let surplus = tx.state().admitted(&self.project).saturating_sub(self.max_runners) as usize;
         let unused = |runner: &&RunnerRecord| {
             runner.admitted && runner.state == RunnerState::Pending && runner.spec.god.is_empty()
@@ -94,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lowered_quota_holds_for_what_waits() {
+    fn a_lowered_quota_applies_to_pending_runners() {
         let mut lab = Lab::new();
         let host = lab.host("a", 9);
         lab.create_project("web", 5).unwrap();

@@ -1,29 +1,31 @@
-//! `stratavore quotas set` for every quota but a project's runner count, and the `quotas` section of the leader's configuration.
+//! The replicated command `SetResourceQuotas` sets any quota except a project's number of runners. It is behind `stratavore quotas set`,
+//! and the leader proposes it when the `quotas` section of its configuration changes.
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
 use crate::cluster::ClusterRecord;
-use crate::command::{Body, CommandResult, Growth, REVISED_SINCE, Success, Who, hash};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::id::ProjectName;
-use crate::limits::bounded;
+use crate::limits::truncate_text;
 use crate::project::ProjectRecord;
 use crate::query::known_project;
 use crate::quota::{Quotas, Resource, check_amount};
 use crate::reply::{Code, Rejected, Reply};
 use crate::tx::Tx;
 
-/// Changes quotas that are checked at placement: none = as it is, 0 = no limit. Lowering one ends no runner.
+/// Changes quotas that are checked at placement. For each amount, `None` leaves it unchanged and 0 removes the limit. Lowering a quota ends
+/// no runner.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct SetResourceQuotas {
-    /// None: the global ones.
+    /// The project whose quotas to change, or `None` for the global quotas.
     pub project: Option<ProjectName>,
-    /// Global only; a project's is [`super::SetQuota`].
+    /// Allowed only for the global quota; [`super::SetQuota`] sets a project's.
     pub runners: Option<u64>,
     pub cpu_milli: Option<u64>,
     pub memory_bytes: Option<u64>,
-    /// See [`ClusterRecord::configured_quotas`].
+    /// The configuration section, if the change comes from there; see [`ClusterRecord::configured_quotas`].
     pub configured: Option<String>,
 }
 
@@ -33,6 +35,8 @@ impl SetResourceQuotas {
         amounts.filter_map(|(resource, amount)| Some((resource, amount?)))
     }
 
+    /// Validates the amounts.
+    ///
     /// # Errors
     /// An amount is out of bounds.
     pub fn check(&self) -> Result<(), Rejected> {
@@ -51,7 +55,7 @@ impl SetResourceQuotas {
         }
     }
 
-    /// The reasons for the events; they are stored, so they use plain numbers.
+    /// The texts of the events. They are stored and must never change, so they use plain numbers instead of formatted units.
     fn reasons(&self, before: Quotas) -> Vec<String> {
         let reason = |(resource, amount): (Resource, u64)| {
             format!("{} {} -> {amount}", resource.name().replace('-', "_"), before.of(resource))
@@ -60,11 +64,11 @@ impl SetResourceQuotas {
     }
 }
 
-impl Body for SetResourceQuotas {
+impl CommandHandler for SetResourceQuotas {
     const NAME: &'static str = "set_resource_quotas";
-    const WHO: Who = Who::People;
-    const SINCE: u32 = REVISED_SINCE;
-    const GROWTH: Growth = Growth::Optional;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
@@ -74,7 +78,7 @@ impl Body for SetResourceQuotas {
         self.project.as_ref()
     }
 
-    fn tell(&self, audit: &mut Arguments) {
+    fn audit_arguments(&self, audit: &mut Arguments) {
         self.project.iter().for_each(|project| audit.add("project", project));
         self.changes().for_each(|(resource, amount)| audit.add(&resource.name().replace('-', "_"), amount));
     }
@@ -100,7 +104,7 @@ impl Body for SetResourceQuotas {
         }
         cluster.quotas = self.changed(cluster.quotas);
         if let Some(configured) = &self.configured {
-            cluster.configured_quotas = bounded(configured);
+            cluster.configured_quotas = truncate_text(configured);
         }
         tx.put(cluster.into());
         Ok(Success::done(Reply::Done))

@@ -1,9 +1,10 @@
-//! `stratavore hosts resources` and `stratavore cluster resources`.
+//! The replicated command `SetResources`, behind `stratavore hosts resources` and `stratavore cluster resources`. A countable resource is
+//! something that runners reserve by name, such as GPUs or licences.
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, CommandResult, Growth, REVISED_SINCE, Success, Who, hash};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
 use crate::constraints::{Amounts, check_amounts, host_with};
 use crate::event::EventKind;
 use crate::query::resolve_host;
@@ -15,47 +16,47 @@ use crate::tx::Tx;
 pub struct SetResources {
     /// Name or id; empty = the cluster as a whole.
     pub host: String,
-    /// 0 removes one; those that are not named stay.
+    /// The new amounts. 0 removes a resource, and resources that are not named stay.
     pub amounts: Amounts,
 }
 
-impl Body for SetResources {
+impl CommandHandler for SetResources {
     const NAME: &'static str = "set_resources";
-    const WHO: Who = Who::People;
-    const SINCE: u32 = REVISED_SINCE;
-    const GROWTH: Growth = Growth::Optional;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
     }
 
-    fn tell(&self, audit: &mut Arguments) {
-        audit.words("host", Some(&self.host).filter(|host| !host.is_empty()));
-        audit.words("set", in_words(&self.amounts));
+    fn audit_arguments(&self, audit: &mut Arguments) {
+        audit.add_quoted("host", Some(&self.host).filter(|host| !host.is_empty()));
+        audit.add_quoted("set", format_amounts(&self.amounts));
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         check_amounts("amounts", &self.amounts)?;
         let mut added = self.amounts.iter().filter(|(_, amount)| **amount > 0).map(|(name, _)| name);
-        let told = in_words(&self.amounts).collect::<Vec<_>>().join(",");
+        let reason = format_amounts(&self.amounts).collect::<Vec<_>>().join(",");
         if self.host.is_empty() {
             if let Some((name, host)) = added.find_map(|name| Some((name, host_with(tx.state(), name)?))) {
-                return Err(taken(name, &format!("host {}", host.name)));
+                return Err(name_in_use(name, &format!("host {}", host.name)));
             }
             if let Some(mut cluster) = tx.state().cluster().cloned() {
                 self.merge_into(&mut cluster.resources)?;
-                tx.event(EventKind::ClusterResourcesSet, &told);
+                tx.event(EventKind::ClusterResourcesSet, &reason);
                 tx.put(cluster.into());
             }
             return Ok(Success::done(Reply::Done));
         }
         if let Some(name) = added.find(|name| tx.state().shared_resources().contains_key(*name)) {
-            return Err(taken(name, "the cluster"));
+            return Err(name_in_use(name, "the cluster"));
         }
         let mut host = resolve_host(tx.state(), &self.host)?.clone();
         let id = host.id;
         self.merge_into(&mut host.resources)?;
-        tx.host_event(EventKind::HostResourcesSet, &host, &told);
+        tx.host_event(EventKind::HostResourcesSet, &host, &reason);
         tx.put_host(host);
         Ok(Success::host(id))
     }
@@ -69,11 +70,11 @@ impl SetResources {
     }
 }
 
-fn in_words(amounts: &Amounts) -> impl Iterator<Item = String> {
+fn format_amounts(amounts: &Amounts) -> impl Iterator<Item = String> {
     amounts.iter().map(|(name, amount)| format!("{name}={amount}"))
 }
 
-fn taken(name: &str, whose: &str) -> Rejected {
+fn name_in_use(name: &str, whose: &str) -> Rejected {
     let message =
         format!("{name} is a resource of {whose}; a name counts either for hosts or for the cluster");
     Rejected::bad_argument("amounts", message, format!("choose another name, or first set {name}=0 there"))

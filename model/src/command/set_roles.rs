@@ -1,11 +1,11 @@
-//! `stratavore users set`.
+//! The replicated command `SetRoles`, behind `stratavore users set`, and the functions with which other commands change a user's roles.
 
 use std::sync::Arc;
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::id::{ProjectName, UserName};
 use crate::identity::{Actor, UserRecord};
@@ -28,19 +28,19 @@ pub struct SetRoles {
     pub keeps_others: bool,
 }
 
-impl Body for SetRoles {
+impl CommandHandler for SetRoles {
     const NAME: &'static str = "set_roles";
-    const WHO: Who = Who::People;
-    const SINCE: u32 = REVISED_SINCE;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
     }
 
-    fn tell(&self, audit: &mut Arguments) {
+    fn audit_arguments(&self, audit: &mut Arguments) {
         audit.add("user", &self.user);
         audit.add("as", self.role.map_or("none", UserRole::as_str));
-        audit.words("project", self.projects.iter().map(ProjectName::as_str));
+        audit.add_quoted("project", self.projects.iter().map(ProjectName::as_str));
         audit.add("keep", self.keeps_others);
     }
 
@@ -56,7 +56,7 @@ impl Body for SetRoles {
             roles.projects.extend(self.role.map(|role| (project.clone(), role)));
         }
         tx.event(EventKind::UserChanged, &format!("user {}: {roles}", user.name));
-        assign(tx, user, roles)?;
+        store_roles(tx, user, roles)?;
         Ok(Success::done(Reply::Done))
     }
 }
@@ -72,8 +72,8 @@ pub(super) fn known_user<'a>(state: &'a State, name: &UserName) -> Result<&'a Us
     state.user(name).filter(|user| !user.removed).ok_or_else(unknown)
 }
 
-/// The only place where a person's roles change.
-pub(super) fn assign(tx: &mut Tx<'_>, user: UserRecord, roles: Roles) -> Result<(), Rejected> {
+/// Stores a person's new roles, and refuses to demote the last admin. Every change of roles goes through here.
+pub(super) fn store_roles(tx: &mut Tx<'_>, user: UserRecord, roles: Roles) -> Result<(), Rejected> {
     let is_admin = |roles: &Roles| roles.has(UserRole::Admin, None);
     if is_admin(user.roles()) && !is_admin(&roles) {
         let state = tx.state();
@@ -84,7 +84,7 @@ pub(super) fn assign(tx: &mut Tx<'_>, user: UserRecord, roles: Roles) -> Result<
             let next = "make somebody else one first: `stratavore users set USER --as admin`";
             return Err(Rejected::new(Code::LastAdmin, format!("{} is the last admin", user.name), next));
         }
-        // Otherwise a saved token would restore the rights.
+        // Revoke the tokens that the former admin created, since one of them could give the rights back.
         let actor = Actor::User(user.name.clone());
         revoke_tokens(tx, |token| token.created_by == actor);
         super::revoke_bearer::revoke_made_by(tx, &actor)?;
@@ -101,17 +101,17 @@ pub(super) fn forget_project(tx: &mut Tx<'_>, project: &ProjectName) -> Result<(
     for user in members {
         let mut roles = user.roles().clone();
         roles.projects.remove(project);
-        assign(tx, user, roles)?;
+        store_roles(tx, user, roles)?;
     }
     revoke_tokens(tx, |token| token.roles.as_ref().is_some_and(|roles| roles.projects.contains_key(project)));
     Ok(())
 }
 
-fn revoke_tokens(tx: &mut Tx<'_>, is_meant: impl Fn(&TokenRecord) -> bool) {
+fn revoke_tokens(tx: &mut Tx<'_>, is_selected: impl Fn(&TokenRecord) -> bool) {
     let tokens: Vec<_> = tx
         .state()
         .tokens()
-        .filter(|token| token.state == TokenState::Unused && is_meant(token))
+        .filter(|token| token.state == TokenState::Unused && is_selected(token))
         .cloned()
         .collect();
     for token in tokens {

@@ -1,10 +1,11 @@
-//! `stratavore secrets set` and `remove`.
+//! The replicated command `SetSecret`, behind `stratavore secrets set` and `secrets remove`. A secret is an environment variable for the
+//! runners of its holder, a person or a project.
 
 use crate::audit::Arguments;
 use crate::cluster::SecretBytes;
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
 use crate::id::ProjectName;
-use crate::limits::bounded;
+use crate::limits::truncate_text;
 use crate::query::known_project;
 use crate::reply::{Code, Rejected, Reply};
 use crate::row::RowKey;
@@ -23,28 +24,28 @@ pub struct SetSecret {
     pub value: Option<SecretBytes>,
 }
 
-impl Body for SetSecret {
+impl CommandHandler for SetSecret {
     const NAME: &'static str = "set_secret";
-    const WHO: Who = Who::People;
-    const SINCE: u32 = REVISED_SINCE;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
 
-    /// Without the value: an export shows this hash, and short values can be guessed.
+    /// The hash leaves out the value, because `cluster export` shows the hash and a short value could be guessed from it.
     fn payload_hash(&self) -> Option<[u8; 32]> {
-        hash::<Self>(&(&self.project, self.is_name().then_some(&self.name), self.value.is_some()))
+        hash::<Self>(&(&self.project, self.has_valid_name().then_some(&self.name), self.value.is_some()))
     }
 
     fn project(&self) -> Option<&ProjectName> {
         self.project.as_ref()
     }
 
-    fn tell(&self, audit: &mut Arguments) {
-        // An invalid name may be NAME=VALUE.
-        audit.words("name", self.is_name().then_some(&self.name));
+    fn audit_arguments(&self, audit: &mut Arguments) {
+        // Do not record an invalid name: the user may have typed NAME=VALUE, which contains the secret.
+        audit.add_quoted("name", self.has_valid_name().then_some(&self.name));
         audit.add("removed", self.value.is_none());
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        if !self.is_name() {
+        if !self.has_valid_name() {
             let message = "the name of a secret has letters, digits and _, and begins with no digit";
             return Err(Rejected::bad_argument("name", message, "for example ANTHROPIC_API_KEY"));
         }
@@ -54,7 +55,7 @@ impl Body for SetSecret {
         let (holder, name) = (holder(tx.actor, self.project.as_ref()), self.name.clone());
         let Some(value) = self.value.clone() else {
             if !tx.state().secrets_of(holder.clone()).any(|secret| secret.name == name) {
-                let message = format!("{holder} has no secret {}", bounded(&name));
+                let message = format!("{holder} has no secret {}", truncate_text(&name));
                 return Err(Rejected::new(Code::SecretNotFound, message, "stratavore secrets list"));
             }
             tx.remove(RowKey::Secret(holder, name));
@@ -75,7 +76,7 @@ impl Body for SetSecret {
 }
 
 impl SetSecret {
-    fn is_name(&self) -> bool {
+    fn has_valid_name(&self) -> bool {
         self.name.starts_with(|first: char| !first.is_ascii_digit())
             && self.name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
     }

@@ -1,14 +1,18 @@
-//! A host reports how a question has ended in the program.
+//! The replicated command `SettleQuestion`, with which a host reports how a question has ended in the agent program. A question is an agent
+//! program's request for a permission, a choice or the approval of a plan. It can be answered both through the cluster and at the program's
+//! terminal, and only the program knows which answer came first (rule S7 in docs/protocol.md).
 
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
 use crate::event::EventKind;
 use crate::id::HostId;
 use crate::identity::Actor;
-use crate::inbox::{Answer, Closed, EPOCH_OVER, QUESTION_BYTES_MAX, TERMINAL, WITHDRAWN, close, cut};
+use crate::inbox::{
+    Answer, Closed, EPOCH_OVER, QUESTION_BYTES_MAX, TERMINAL, WITHDRAWN, close_question, truncate_to,
+};
 use crate::reply::Reply;
 use crate::tx::Tx;
 
-/// The receipt of S7. One for an unknown or settled question changes nothing.
+/// Closes the question. It changes nothing if the question is unknown or its outcome was already reported.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SettleQuestion {
     pub host: HostId,
@@ -20,12 +24,12 @@ pub struct SettleQuestion {
     pub text: String,
 }
 
-impl Body for SettleQuestion {
+impl CommandHandler for SettleQuestion {
     const NAME: &'static str = "settle_question";
-    const WHO: Who = Who::ByContent;
-    const SINCE: u32 = REVISED_SINCE;
+    const ALLOWED_SENDERS: Senders = Senders::Custom;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
 
-    fn may(&self, actor: &Actor) -> bool {
+    fn is_allowed_for(&self, actor: &Actor) -> bool {
         *actor == Actor::Host(self.host)
     }
 
@@ -49,7 +53,7 @@ impl SettleQuestion {
                 let choice = question.asked.choices.iter().find(|label| **label == self.choice);
                 question.answer = Some(Answer {
                     choice: choice.cloned().unwrap_or_default(),
-                    text: cut(&self.text, QUESTION_BYTES_MAX),
+                    text: truncate_to(&self.text, QUESTION_BYTES_MAX),
                     by: None,
                     through: TERMINAL.into(),
                     at: tx.now(),
@@ -59,8 +63,9 @@ impl SettleQuestion {
             _ => false,
         };
         match question.closed.as_ref().map(|closed| closed.at) {
-            None => close(tx, question, if counted { "" } else { WITHDRAWN }),
-            // The end of a short task overtakes its receipt.
+            None => close_question(tx, question, if counted { "" } else { WITHDRAWN }),
+            // The runner's end was reported first and closed the question, as happens with a short session. Record that the answer did
+            // count.
             Some(at) if counted => {
                 question.closed = Some(Closed { because: String::new(), at });
                 tx.put(question.into());

@@ -1,7 +1,7 @@
-//! `--max-runtime`.
+//! The replicated command `StopOverdue` enforces `launch --max-runtime`. The leader proposes it when a runner's time is over.
 
-use crate::command::{Body, CommandResult, PLACEMENTS_MAX, REVISED_SINCE, Success, Who};
-use crate::lifecycle::{After, ask_to_stop};
+use crate::command::{CommandHandler, CommandResult, PLACEMENTS_MAX, REVISED_SINCE, Senders, Success};
+use crate::lifecycle::{AfterStop, ask_to_stop};
 use crate::reply::Reply;
 use crate::tx::Tx;
 
@@ -9,17 +9,17 @@ use crate::tx::Tx;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StopOverdue {}
 
-impl Body for StopOverdue {
+impl CommandHandler for StopOverdue {
     const NAME: &'static str = "stop_overdue";
-    const WHO: Who = Who::Cluster;
-    const SINCE: u32 = REVISED_SINCE;
+    const ALLOWED_SENDERS: Senders = Senders::System;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let overdue =
             tx.state().overdue(tx.now()).take(PLACEMENTS_MAX).filter_map(|id| tx.state().runner(id));
         for mut runner in overdue.cloned().collect::<Vec<_>>() {
             runner.marks.overdue = true;
-            ask_to_stop(tx, runner, false, After::End);
+            ask_to_stop(tx, runner, false, AfterStop::End);
         }
         Ok(Success::done(Reply::Done))
     }

@@ -1,9 +1,10 @@
-//! `stratavore hosts taint`.
+//! The replicated command `TaintHost`, behind `stratavore hosts taint`. A taint is a tag on a host that keeps away runners whose launch
+//! does not tolerate it.
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, CommandResult, Growth, REVISED_SINCE, Success, Who, hash};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
 use crate::constraints::check_names;
 use crate::event::EventKind;
 use crate::query::resolve_host;
@@ -18,20 +19,20 @@ pub struct TaintHost {
     pub remove: Vec<String>,
 }
 
-impl Body for TaintHost {
+impl CommandHandler for TaintHost {
     const NAME: &'static str = "taint_host";
-    const WHO: Who = Who::People;
-    const SINCE: u32 = REVISED_SINCE;
-    const GROWTH: Growth = Growth::Optional;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
     }
 
-    fn tell(&self, audit: &mut Arguments) {
-        audit.words("host", [&self.host]);
-        audit.words("add", &self.add);
-        audit.words("remove", &self.remove);
+    fn audit_arguments(&self, audit: &mut Arguments) {
+        audit.add_quoted("host", [&self.host]);
+        audit.add_quoted("add", &self.add);
+        audit.add_quoted("remove", &self.remove);
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {

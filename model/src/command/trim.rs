@@ -1,9 +1,15 @@
-//! Keeps everything bounded (P25, P26). The only command that discards old data.
+//! The replicated command `Trim` deletes old data, so that the state stays bounded (rules P25, P26 in docs/protocol.md): ended runners,
+//! tokens, removed hosts, events and dedup rows.
+//!
+//! The cluster remembers each recent request id with its reply in a dedup row, so that a retried request takes effect only once. Request
+//! ids from before the dedup floor are refused, because their rows may be gone. The event log is counted and trimmed in segments, which are
+//! runs of consecutive events. Age is measured by the clock `age`, which follows cluster time at a limited speed, so that a wrong clock
+//! cannot make everything old at once.
 
 use std::collections::BTreeSet;
 
 use crate::cluster::ClockRecord;
-use crate::command::{Body, CommandResult, Success, Who};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::dedup::{WINDOW_MS, WINDOW_ROWS, v7_time};
 use crate::host::{HostRecord, HostState};
 use crate::reply::Reply;
@@ -13,7 +19,7 @@ use crate::time::{DAY_MS, Millis};
 use crate::token::{TokenRecord, TokenState};
 use crate::tx::Tx;
 
-/// How much of the event log embedded mode keeps; whichever bound is reached first. 0 = that bound is off.
+/// How much of the event log to keep. Events are trimmed as soon as any limit is exceeded; 0 switches a limit off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EventRetention {
     pub age_ms: u64,
@@ -24,8 +30,8 @@ pub struct EventRetention {
 /// Proposed by the leader every minute or so, and when a bound is near.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Trim {
-    /// Monotonic time since this leader's last trim (0 for its first): the clock for age-based deletion advances by at most 24 times as
-    /// much (P4).
+    /// The monotonic time since this leader's last trim, or 0 for its first. The clock `age` advances by at most 24 times as much
+    /// (rule P4).
     pub elapsed_ms: u64,
     pub events: EventRetention,
 }
@@ -36,10 +42,10 @@ const REMOVED_MAX: usize = 10_000;
 /// Number of rows over a limit that justifies an extra trim.
 const SURPLUS_MIN: usize = 1000;
 
-/// Ended runners stay listed this long …
+/// How long ended runners are kept.
 const ENDED_MS: u64 = 7 * DAY_MS;
 
-/// … or until this many have ended after them.
+/// The most ended runners that are kept, however young they are.
 pub const ENDED_KEPT: usize = 10_000;
 
 /// Used, revoked and expired tokens stay listed this long.
@@ -48,27 +54,28 @@ const TOKEN_MS: u64 = DAY_MS;
 /// Removed hosts stay listed this long; their keys are kept permanently.
 const HOST_MS: u64 = 7 * DAY_MS;
 
-/// P4: history deleted per unit of real time.
+/// How many times faster than real time the clock `age` may advance (rule P4).
 const AGE_PER_ELAPSED: u64 = 24;
 
 impl Trim {
-    /// Whether another trim is due immediately, because the last did not remove everything over the limits or much has been added since:
-    /// the limits hold at any load.
+    /// Whether the leader should trim again at once, because the last trim left rows over the limits or many have been added since. This
+    /// keeps the limits under any load.
     #[must_use]
     pub fn is_due(state: &State) -> bool {
         let age = state.clock().age;
-        let forgettable = state.oldest_dedup().is_some_and(|row| row.ordered_by() < age.minus(WINDOW_MS));
-        let listed = state.ended().next().filter(|(ended, _)| is_projected(state, *ended));
-        let unlisted = listed.is_some_and(|(ended, _)| {
+        let has_old_dedup_row =
+            state.oldest_dedup().is_some_and(|row| row.ordered_by() < age.minus(WINDOW_MS));
+        let oldest_ended = state.ended().next().filter(|(ended, _)| is_exported(state, *ended));
+        let has_surplus_runners = oldest_ended.is_some_and(|(ended, _)| {
             ended < age.minus(ENDED_MS) || state.ended().len() >= ENDED_KEPT + SURPLUS_MIN
         });
-        forgettable || state.dedup_rows() >= WINDOW_ROWS + SURPLUS_MIN || unlisted
+        has_old_dedup_row || state.dedup_rows() >= WINDOW_ROWS + SURPLUS_MIN || has_surplus_runners
     }
 }
 
-impl Body for Trim {
+impl CommandHandler for Trim {
     const NAME: &'static str = "trim";
-    const WHO: Who = Who::Cluster;
+    const ALLOWED_SENDERS: Senders = Senders::System;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let clock = tx.state().clock();
@@ -89,20 +96,20 @@ impl Trim {
         let over = |bound: u64, value: u64| bound != 0 && value > bound;
         for _ in 0..REMOVED_MAX {
             let totals = tx.state().event_totals();
-            let Some(oldest) = tx.state().next_to_cut() else { return };
+            let Some(oldest) = tx.state().next_segment_to_trim() else { return };
             let old = self.events.age_ms != 0 && oldest.newest < age.minus(self.events.age_ms);
             if !(old || over(self.events.count, totals.count) || over(self.events.bytes, totals.bytes)) {
                 return;
             }
-            if crate::channel::is_awaited(tx.state(), &oldest, age) {
+            if crate::channel::is_undelivered(tx.state(), &oldest, age) {
                 return;
             }
-            tx.cut_segment(oldest);
+            tx.trim_segment(oldest);
         }
     }
 }
 
-/// P25: the window ends at 24 h or 1 M rows, and only here does its floor rise.
+/// Removes dedup rows that are older than a day or beyond `rows_kept`, and raises the floor (rule P25). Nothing else raises it.
 fn trim_dedup(tx: &mut Tx<'_>, age: Millis, rows_kept: usize) {
     let window = age.minus(WINDOW_MS);
     let mut floor = tx.state().clock().dedup_floor.max(window);
@@ -111,8 +118,8 @@ fn trim_dedup(tx: &mut Tx<'_>, age: Millis, rows_kept: usize) {
         if row.ordered_by() >= window && tx.state().dedup_rows() <= rows_kept {
             break;
         }
-        // A request with an older id is indistinguishable from one that was answered.
-        floor = floor.max(v7_time(&row.request_id).map_or(Millis(0), |minted| minted.plus(1)));
+        // Once this row is gone, a retry of it would look like a new request, so the floor must be above its id.
+        floor = floor.max(v7_time(&row.request_id).map_or(Millis(0), |id_time| id_time.plus(1)));
         let key = RowKey::Dedup(row.request_id, row.actor.clone());
         tx.remove(key);
     }
@@ -123,7 +130,7 @@ fn trim_dedup(tx: &mut Tx<'_>, age: Millis, rows_kept: usize) {
 fn trim_runners(tx: &mut Tx<'_>, age: Millis) {
     let surplus = tx.state().ended().len().saturating_sub(ENDED_KEPT);
     let oldest = tx.state().ended().take(REMOVED_MAX).enumerate();
-    let oldest = oldest.take_while(|(_, (ended, _))| is_projected(tx.state(), *ended));
+    let oldest = oldest.take_while(|(_, (ended, _))| is_exported(tx.state(), *ended));
     let gone = oldest.take_while(|(at, (ended, _))| *at < surplus || *ended < age.minus(ENDED_MS));
     let gone: Vec<_> = gone.map(|(_, (_, id))| id).collect();
     for id in gone {
@@ -131,10 +138,11 @@ fn trim_runners(tx: &mut Tx<'_>, age: Millis) {
     }
 }
 
-/// P26: Postgres rows are built from the state, so with Postgres a runner stays until its end has been projected.
-fn is_projected(state: &State, ended: Millis) -> bool {
-    let projected = state.history().filter(|history| history.relay.is_none());
-    projected.is_none_or(|history| ended < history.at)
+/// Whether a runner that ended at this time has been exported to Postgres, or there is no Postgres. The export reads the runner's row, so
+/// the row must stay until then (rule P26).
+fn is_exported(state: &State, ended: Millis) -> bool {
+    let exported = state.history().filter(|history| history.relay.is_none());
+    exported.is_none_or(|history| ended < history.at)
 }
 
 fn trim_tokens(tx: &mut Tx<'_>, age: Millis) {
@@ -225,7 +233,7 @@ mod tests {
         let runners = lab.launch("web", 1);
         lab.kill(&runners, false).unwrap();
         lab.pass(365 * DAY_MS);
-        // An hour really passed: a day may be forgotten, not a year.
+        // Only an hour has really passed, so at most one day of data may be deleted, not a year.
         trim(&mut lab, HOUR);
         assert!(lab.state.runner(runners[0]).is_some());
     }
@@ -247,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn p25_the_window_forgets_the_oldest_of_too_many_and_no_younger_ones() {
+    fn p25_only_the_oldest_surplus_request_ids_are_forgotten() {
         let mut lab = Lab::new();
         lab.create_project("web", 50).unwrap();
         let ids: Vec<_> = (0..6).map(|_| minute_later(&mut lab)).collect();
@@ -276,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn p25_p26_whatever_is_over_its_bounds_goes_trim_by_trim() {
+    fn p25_p26_repeated_trims_remove_everything_over_the_limits() {
         let mut lab = Lab::new();
         lab.checked = false;
         lab.create_project("web", 100_000).unwrap();
@@ -327,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_and_removed_hosts_leave() {
+    fn old_tokens_and_removed_hosts_are_trimmed() {
         let mut lab = Lab::new();
         lab.host("a", 4);
         lab.token(Role::User);

@@ -1,6 +1,8 @@
-//! Keeps the table of spending within its bounds (P26).
+//! The replicated command `TrimSpending` keeps the spending table bounded (rule P26 in docs/protocol.md). It merges old lines of the bill,
+//! and removes old meters, old rate limits and the budgets of sessions that are gone. A meter is the row with the usage and grants of one
+//! epoch (one start) of a session. A grant is a part of a budget that a host may spend without asking again.
 
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
 use crate::reply::Reply;
 use crate::row::RowKey;
 use crate::spending::{Charge, Item, REPLAY_MS, Spending, charges};
@@ -10,10 +12,10 @@ use crate::tx::Tx;
 
 const ROWS_MAX: usize = 4096;
 
-/// Proposed by the leader.
+/// The leader proposes this command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TrimSpending {
-    /// Number of bill lines kept by day. Older ones are merged into one sum per project.
+    /// How many daily lines of the bill to keep. Older ones are merged into sums for each project.
     pub charges_kept: u32,
 }
 
@@ -21,15 +23,15 @@ impl TrimSpending {
     /// Whether it would remove anything.
     #[must_use]
     pub fn is_due(self, state: &State) -> bool {
-        self.doomed(state).next().is_some()
+        self.removable(state).next().is_some()
     }
 
-    fn doomed(self, state: &State) -> impl Iterator<Item = &Spending> {
-        // Longer than any window, so no grant of such a meter still counts.
+    fn removable(self, state: &State) -> impl Iterator<Item = &Spending> {
+        // This is longer than any budget period, so no grant of such an old meter is still valid.
         let old = state.clock().age.minus(REPLAY_MS + 2 * DAY_MS);
         let dated = charges(state).filter(|charge| charge.day > 0).count();
         let mut excess = self.charges_kept as usize..dated;
-        state.spending_below(String::new()).filter(move |row| match row {
+        state.spending_with_prefix(String::new()).filter(move |row| match row {
             Spending::Budget(budget) => {
                 let session = budget.scope.strip_prefix("session:").and_then(|id| id.parse().ok());
                 session.is_some_and(|id| state.session(id).is_none())
@@ -42,18 +44,18 @@ impl TrimSpending {
     }
 }
 
-impl Body for TrimSpending {
+impl CommandHandler for TrimSpending {
     const NAME: &'static str = "trim_spending";
-    const WHO: Who = Who::Cluster;
-    const SINCE: u32 = REVISED_SINCE;
+    const ALLOWED_SENDERS: Senders = Senders::System;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let doomed: Vec<_> = self.doomed(tx.state()).take(ROWS_MAX).cloned().collect();
-        for row in doomed {
+        let removable: Vec<_> = self.removable(tx.state()).take(ROWS_MAX).cloned().collect();
+        for row in removable {
             tx.remove(RowKey::Spending(row.key()));
             if let Spending::Charge(Charge { project, item, usage, .. }) = row {
                 let item = Item { account: String::new(), ..item };
-                let sum = Charge { project, item, usage, ..Charge::default() }.on_top(tx.state());
+                let sum = Charge { project, item, usage, ..Charge::default() }.added_to_bill(tx.state());
                 tx.put(Spending::Charge(sum).into());
             }
         }

@@ -1,12 +1,12 @@
-//! `stratavore projects set`.
+//! The replicated command `UpdateProject`, behind `stratavore projects set`.
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, CommandResult, Growth, REVISED_SINCE, Success, Who, hash};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::id::ProjectName;
-use crate::limits::{bounded, check_command, check_path};
+use crate::limits::{check_command, check_path, truncate_text};
 use crate::project::WEIGHT_MAX;
 use crate::query::known_project;
 use crate::reply::Rejected;
@@ -18,7 +18,7 @@ use crate::tx::Tx;
 pub struct UpdateProject {
     pub project: ProjectName,
     pub path: Option<String>,
-    /// Whether the next two fields apply; needed because an empty command means the host's shell.
+    /// Whether to set `command` and `agent`. An empty command cannot mean "unchanged", because it means the host's shell.
     pub sets_command: bool,
     pub command: Vec<String>,
     pub agent: String,
@@ -29,11 +29,11 @@ pub struct UpdateProject {
     pub isolation: Option<crate::Isolation>,
 }
 
-impl Body for UpdateProject {
+impl CommandHandler for UpdateProject {
     const NAME: &'static str = "update_project";
-    const WHO: Who = Who::People;
-    const SINCE: u32 = REVISED_SINCE;
-    const GROWTH: Growth = Growth::Optional;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
@@ -43,13 +43,13 @@ impl Body for UpdateProject {
         Some(&self.project)
     }
 
-    fn tell(&self, audit: &mut Arguments) {
+    fn audit_arguments(&self, audit: &mut Arguments) {
         audit.add("project", &self.project);
-        audit.words("path", &self.path);
+        audit.add_quoted("path", &self.path);
         self.weight.iter().for_each(|weight| audit.add("weight", weight));
-        audit.words("time_zone", &self.time_zone);
-        audit.words("isolation", self.isolation.map(crate::Isolation::as_str));
-        audit.words("command", &self.command);
+        audit.add_quoted("time_zone", &self.time_zone);
+        audit.add_quoted("isolation", self.isolation.map(crate::Isolation::as_str));
+        audit.add_quoted("command", &self.command);
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
@@ -69,14 +69,14 @@ impl Body for UpdateProject {
         project.isolation = self.isolation.unwrap_or(project.isolation);
         if self.sets_command {
             check_command(tx.state(), "command", &self.command)?;
-            (project.command, project.agent) = (self.command.clone(), bounded(&self.agent));
+            (project.command, project.agent) = (self.command.clone(), truncate_text(&self.agent));
         }
         let former_zone = spending::time_zone_of(tx.state(), &self.project).to_owned();
         if let Some(zone) = &self.time_zone {
-            project.time_zone = bounded(zone);
+            project.time_zone = truncate_text(zone);
         }
         tx.put(project.into());
-        spending::follow_time_zone(tx, &self.project, &former_zone);
+        spending::update_budget_time_zones(tx, &self.project, &former_zone);
         tx.project_event(EventKind::ProjectUpdated, &self.project, "");
         Ok(Success::project(self.project.clone()))
     }

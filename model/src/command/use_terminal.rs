@@ -1,9 +1,9 @@
-//! Records in the audit chain that a person has accessed a runner. The typed input is never recorded.
+//! The replicated command `UseTerminal` records in the audit log that a person has accessed a runner. The typed input is never recorded.
 
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
+use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::id::RunnerId;
 use crate::reply::Reply;
@@ -14,28 +14,28 @@ use crate::tx::Tx;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct UseTerminal {
     pub runner: RunnerId,
-    /// `send`, `attach`, `steal` or `exec`; `message from runner ID` or `stop from runner ID`.
+    /// The kind of access: `send`, `attach`, `steal`, `exec`, `message from runner ID` or `stop from runner ID`.
     pub how: String,
 }
 
-impl Body for UseTerminal {
+impl CommandHandler for UseTerminal {
     const NAME: &'static str = "use_terminal";
-    const WHO: Who = Who::People;
-    const SINCE: u32 = REVISED_SINCE;
+    const ALLOWED_SENDERS: Senders = Senders::Users;
+    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
     }
 
-    fn tell(&self, audit: &mut Arguments) {
+    fn audit_arguments(&self, audit: &mut Arguments) {
         audit.add("runner", self.runner);
-        audit.words("how", [&self.how]);
+        audit.add_quoted("how", [&self.how]);
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         if let Some(runner) = tx.state().runner(self.runner).cloned() {
             tx.runner_event(EventKind::TerminalUsed, &runner, &self.how);
-            // Keeps it from being preempted before the input shows as a turn.
+            // Mark the session as active, so that it is not preempted as idle before its program reacts to the input.
             if let Some(session) = of_runner(tx.state(), &runner).filter(|_| runner.state.is_placed()) {
                 tx.put(SessionRecord { active_at: tx.now(), ..session.clone() }.into());
             }

@@ -1,4 +1,5 @@
-//! Conditions on a host: the argument of `--require`, `--forbid`, `--prefer` and `--avoid`.
+//! A condition on a host, parsed from the argument of `launch --require`, `--forbid`, `--prefer` or `--avoid`. The scheduler evaluates
+//! conditions to choose a host.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -12,10 +13,10 @@ use crate::limits::is_label_text;
 use crate::load::HostLoad;
 use crate::session::PROGRAM_FEATURE;
 
-/// Runners that conditions can name. In a record its name is `PROJECT/NAME`, so projects do not see each other's.
+/// A named set of runners that conditions can refer to. The stored name is `PROJECT/NAME`, so that each project has its own groups.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub struct Group {
-    /// A hash of the name: the planner looks groups up for every host.
+    /// A hash of the name, for speed: the scheduler looks groups up on every host.
     #[serde(skip)]
     pub(crate) key: u64,
     name: String,
@@ -48,7 +49,7 @@ impl Comparison {
     /// Longer operators first, for the parser.
     const ALL: [Self; 5] = [Self::AtLeast, Self::AtMost, Self::Above, Self::Below, Self::Equal];
 
-    const fn sign(self) -> &'static str {
+    const fn operator(self) -> &'static str {
         match self {
             Self::AtLeast => ">=",
             Self::AtMost => "<=",
@@ -58,7 +59,7 @@ impl Comparison {
         }
     }
 
-    const fn admits(self, order: Ordering) -> bool {
+    const fn accepts(self, order: Ordering) -> bool {
         match self {
             Self::AtLeast => order.is_ge(),
             Self::AtMost => order.is_le(),
@@ -69,7 +70,7 @@ impl Comparison {
     }
 }
 
-/// Holds for some hosts.
+/// A statement that is true or false of a host.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub enum Condition {
     /// `KEY=VALUE`, or `KEY` with any value.
@@ -78,9 +79,9 @@ pub enum Condition {
     Host(String),
     /// `feature:WORD`.
     Feature(String),
-    /// `program:NAME` or `program:NAME>=2.1`. Only as many parts of a version count as are given.
+    /// `parse_program:NAME` or `parse_program:NAME>=2.1`. Only as many parts of the version are compared as the condition gives.
     Program(String, Option<(Comparison, Vec<u32>)>),
-    /// `group:NAME`: one of its runners is on the host.
+    /// `group:NAME`: a runner of that group is on the host.
     Group(Group),
 }
 
@@ -89,21 +90,21 @@ impl Condition {
     pub fn holds(&self, host: &HostRecord, load: &HostLoad) -> bool {
         match self {
             Self::Label(key, value) => {
-                host.labels.get(key).is_some_and(|has| value.as_ref().is_none_or(|value| has == value))
+                host.labels.get(key).is_some_and(|actual| value.as_ref().is_none_or(|value| actual == value))
             }
             Self::Host(name) => host.name.as_str() == name,
             Self::Feature(feature) => host.features.contains(feature),
             Self::Program(name, None) => host.has_program(name),
-            Self::Program(name, Some((comparison, wanted))) => host.version_of(name).is_some_and(|has| {
+            Self::Program(name, Some((comparison, wanted))) => host.version_of(name).is_some_and(|actual| {
                 let parts =
-                    has.split('.').map(|part| part.parse().unwrap_or(0)).chain(std::iter::repeat(0_u32));
-                comparison.admits(parts.take(wanted.len()).cmp(wanted.iter().copied()))
+                    actual.split('.').map(|part| part.parse().unwrap_or(0)).chain(std::iter::repeat(0_u32));
+                comparison.accepts(parts.take(wanted.len()).cmp(wanted.iter().copied()))
             }),
             Self::Group(group) => load.members(group) > 0,
         }
     }
 
-    /// The group that it is about; the other conditions do not depend on what a host runs.
+    /// The group that the condition names, if any. Only such a condition depends on what the host currently runs.
     #[must_use]
     pub const fn group(&self) -> Option<&Group> {
         match self {
@@ -114,8 +115,9 @@ impl Condition {
 }
 
 impl HostRecord {
-    /// Features name a program as `program:NAME`, and also as `program:NAME=VERSION` if the version is known.
-    fn program<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
+    /// The text after `parse_program:NAME` in each of the host's features: empty for the feature that names the program, and `=VERSION` for
+    /// the one that gives its version.
+    fn program_suffixes<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         self.features
             .iter()
             .filter_map(move |feature| feature.strip_prefix(PROGRAM_FEATURE)?.strip_prefix(name))
@@ -123,31 +125,32 @@ impl HostRecord {
 
     #[must_use]
     pub fn has_program(&self, name: &str) -> bool {
-        self.program(name).any(str::is_empty)
+        self.program_suffixes(name).any(str::is_empty)
     }
 
     #[must_use]
     pub fn version_of<'a>(&'a self, name: &'a str) -> Option<&'a str> {
-        self.program(name).find_map(|rest| rest.strip_prefix('='))
+        self.program_suffixes(name).find_map(|rest| rest.strip_prefix('='))
     }
 }
 
-/// No condition.
+/// The error for text that is not a valid condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BadCondition;
 
-fn word(text: &str) -> Result<String, BadCondition> {
+fn parse_name(text: &str) -> Result<String, BadCondition> {
     (!text.is_empty() && is_label_text(text)).then(|| text.to_owned()).ok_or(BadCondition)
 }
 
-fn program(text: &str) -> Result<Condition, BadCondition> {
+fn parse_program(text: &str) -> Result<Condition, BadCondition> {
     let (name, rest) = text.split_at(text.find(['<', '>', '=']).unwrap_or(text.len()));
-    let signed = Comparison::ALL.into_iter().find_map(|one| Some((one, rest.strip_prefix(one.sign())?)));
-    let version = signed.map(|(comparison, version)| {
-        let parts: Result<_, _> = word(version.trim())?.split('.').map(str::parse).collect();
+    let comparison_and_version =
+        Comparison::ALL.into_iter().find_map(|one| Some((one, rest.strip_prefix(one.operator())?)));
+    let version = comparison_and_version.map(|(comparison, version)| {
+        let parts: Result<_, _> = parse_name(version.trim())?.split('.').map(str::parse).collect();
         Ok((comparison, parts.map_err(|_| BadCondition)?))
     });
-    Ok(Condition::Program(word(name.trim())?, version.transpose()?))
+    Ok(Condition::Program(parse_name(name.trim())?, version.transpose()?))
 }
 
 impl FromStr for Condition {
@@ -155,17 +158,17 @@ impl FromStr for Condition {
 
     fn from_str(text: &str) -> Result<Self, BadCondition> {
         match (text.split_once(':'), text.split_once('=')) {
-            (Some(("host", name)), _) => word(name).map(Self::Host),
+            (Some(("host", name)), _) => parse_name(name).map(Self::Host),
             (Some(("feature", feature)), _) => {
-                word(&feature.replace(':', "-")).map(|_| Self::Feature(feature.into()))
+                parse_name(&feature.replace(':', "-")).map(|_| Self::Feature(feature.into()))
             }
-            (Some(("program", text)), _) => program(text),
-            // Its name is checked when it gets its project.
+            (Some(("program", text)), _) => parse_program(text),
+            // The group's name is validated later, when the launch prefixes it with the project.
             (Some(("group", name)), _) => Ok(Self::Group(Group::named(name.into()))),
             (None, Some((key, value))) if is_label_text(value) => {
-                Ok(Self::Label(word(key)?, Some(value.into())))
+                Ok(Self::Label(parse_name(key)?, Some(value.into())))
             }
-            _ => word(text).map(|key| Self::Label(key, None)),
+            _ => parse_name(text).map(|key| Self::Label(key, None)),
         }
     }
 }
@@ -180,7 +183,7 @@ impl fmt::Display for Condition {
             Self::Program(name, None) => write!(f, "program:{name}"),
             Self::Program(name, Some((comparison, version))) => {
                 let parts: Vec<_> = version.iter().map(u32::to_string).collect();
-                write!(f, "program:{name}{}{}", comparison.sign(), parts.join("."))
+                write!(f, "program:{name}{}{}", comparison.operator(), parts.join("."))
             }
             Self::Group(group) => write!(f, "group:{}", group.name),
         }
@@ -213,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_condition_is_refused() {
+    fn invalid_conditions_are_refused() {
         for text in [
             "",
             "=a",
@@ -231,9 +234,9 @@ mod tests {
     }
 
     proptest! {
-        /// The log stores conditions as text.
+        /// This matters because the log stores conditions as text.
         #[test]
-        fn a_condition_reads_back(text in "(host:|feature:|program:|group:)?[a-c:/ä ]{0,3}[<>=]{0,2}[0-9. +]{0,12}") {
+        fn a_condition_round_trips_through_text(text in "(host:|feature:|program:|group:)?[a-c:/ä ]{0,3}[<>=]{0,2}[0-9. +]{0,12}") {
             if let Ok(condition) = text.parse::<Condition>() {
                 prop_assert_eq!(condition.to_string().parse(), Ok(condition));
             }

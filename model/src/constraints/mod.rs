@@ -1,4 +1,9 @@
-//! A runner's placement constraints beyond slots, CPU, memory and labels.
+//! The placement constraints that a launch can ask for beyond slots, CPU, memory and labels. The launch command validates them, and the
+//! scheduler reads them.
+//!
+//! A group is a named set of runners that are placed with regard to each other. A taint is a tag on a host that keeps away runners that do
+//! not tolerate it. A countable resource, such as GPUs or licences, belongs either to a host or, as a shared resource, to the whole
+//! cluster.
 
 mod condition;
 
@@ -11,7 +16,7 @@ pub use condition::{BadCondition, Comparison, Condition, Group};
 
 use crate::host::{HostRecord, HostState};
 use crate::id::ProjectName;
-use crate::limits::{LABELS_MAX, bounded, is_label_text};
+use crate::limits::{LABELS_MAX, is_label_text, truncate_text};
 use crate::load::HostLoad;
 use crate::reply::{Code, Rejected};
 use crate::state::State;
@@ -22,29 +27,30 @@ pub type Amounts = BTreeMap<String, u64>;
 /// Maximum amount of one resource on a host, in the cluster or for a runner.
 pub const AMOUNT_MAX: u64 = 1_000_000_000;
 
-/// The value of [`Constraints::spread`] for which each host is a domain of its own.
+/// The value of [`Constraints::spread`] that spreads a group over hosts instead of over the values of a label.
 pub const EACH_HOST: &str = "host";
 
 /// A runner's placement requirements and preferences.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize)]
 pub struct Constraints {
     pub group: Option<Group>,
-    /// The label over whose values its group is spread, or [`EACH_HOST`]; empty = none.
+    /// The host label over whose values the runner's group is spread, or [`EACH_HOST`]; empty means no spreading.
     pub spread: String,
-    /// Resources of its host. In a launch this also includes those of `shared`.
+    /// The resources that the runner needs of its host. A launch puts all resources here; validation moves the shared ones to `shared`.
     pub resources: Amounts,
-    /// Cluster-wide resources, wherever it runs.
+    /// The cluster-wide resources that the runner needs.
     pub shared: Amounts,
-    /// Taints that do not keep it away.
+    /// The taints that the runner tolerates.
     pub tolerations: Vec<String>,
     pub require: Vec<Condition>,
-    /// Symmetric: a forbidden group is also kept away from this runner.
+    /// Conditions that must be false. Forbidding a group works both ways: its runners are also kept off this runner's host.
     pub forbid: Vec<Condition>,
     pub prefer: Vec<Condition>,
     pub avoid: Vec<Condition>,
 }
 
-/// Leaves out groups and preferences: see [`crate::Need::fingerprint`].
+/// Hashes only what decides which hosts are suitable regardless of their runners, so it leaves out groups and preferences.
+/// [`crate::Need::fingerprint`] relies on this.
 impl Hash for Constraints {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         (&self.resources, &self.shared, &self.tolerations).hash(hasher);
@@ -54,7 +60,10 @@ impl Hash for Constraints {
     }
 }
 
-fn signed<'a>(yes: &'a [Condition], no: &'a [Condition]) -> impl Iterator<Item = (&'a Condition, bool)> {
+fn with_polarity<'a>(
+    yes: &'a [Condition],
+    no: &'a [Condition],
+) -> impl Iterator<Item = (&'a Condition, bool)> {
     yes.iter().map(|one| (one, true)).chain(no.iter().map(|one| (one, false)))
 }
 
@@ -76,14 +85,14 @@ impl Constraints {
         &NONE
     }
 
-    /// Conditions, and whether each must hold or must not.
+    /// The hard conditions, each with `true` if it is required and `false` if it is forbidden.
     pub fn requirements(&self) -> impl Iterator<Item = (&Condition, bool)> {
-        signed(&self.require, &self.forbid)
+        with_polarity(&self.require, &self.forbid)
     }
 
-    /// Conditions, and whether each should hold or should not.
+    /// The soft conditions, each with `true` if it is preferred and `false` if it is avoided.
     pub fn preferences(&self) -> impl Iterator<Item = (&Condition, bool)> {
-        signed(&self.prefer, &self.avoid)
+        with_polarity(&self.prefer, &self.avoid)
     }
 
     /// The requirements that a host fails.
@@ -100,8 +109,9 @@ impl Constraints {
         self.resources.iter().chain(&self.shared)
     }
 
-    /// The stored form: validated, groups qualified by their project, shared resources separated. Idempotent.
-    pub(crate) fn completed(&self, state: &State, project: &ProjectName) -> Result<Self, Rejected> {
+    /// Validates the constraints and returns their stored form, in which groups are prefixed with the project and shared resources are
+    /// separated from host resources. Calling it again changes nothing.
+    pub(crate) fn validated(&self, state: &State, project: &ProjectName) -> Result<Self, Rejected> {
         let lists = [&self.require, &self.forbid, &self.prefer, &self.avoid];
         if lists.iter().map(|list| list.len()).sum::<usize>() > LABELS_MAX {
             let message = format!("a runner has at most {LABELS_MAX} conditions");
@@ -111,25 +121,25 @@ impl Constraints {
         check_names(FIELD, Some(&self.spread).filter(|label| !label.is_empty()).into_iter())?;
         let amounts = self.amounts().map(|(name, amount)| (name.clone(), *amount)).collect();
         check_amounts(FIELD, &amounts)?;
-        let mut whole = Self { resources: Amounts::new(), shared: Amounts::new(), ..self.clone() };
+        let mut stored = Self { resources: Amounts::new(), shared: Amounts::new(), ..self.clone() };
         for (name, amount) in amounts.into_iter().filter(|(_, amount)| *amount > 0) {
             let side =
-                if is_shared(state, &name, amount)? { &mut whole.shared } else { &mut whole.resources };
+                if is_shared(state, &name, amount)? { &mut stored.shared } else { &mut stored.resources };
             side.insert(name, amount);
         }
-        if whole.group.is_none() && !whole.spread.is_empty() {
-            whole.group = Some(Group::named("default".into()));
+        if stored.group.is_none() && !stored.spread.is_empty() {
+            stored.group = Some(Group::named("default".into()));
         }
-        let lists = [&mut whole.require, &mut whole.forbid, &mut whole.prefer, &mut whole.avoid];
+        let lists = [&mut stored.require, &mut stored.forbid, &mut stored.prefer, &mut stored.avoid];
         let named = lists.into_iter().flatten().filter_map(|condition| match condition {
             Condition::Group(group) => Some(group),
             _ => None,
         });
-        for group in named.chain(&mut whole.group) {
-            *group = of_project(group, project)?;
+        for group in named.chain(&mut stored.group) {
+            *group = qualify_group(group, project)?;
         }
-        whole.check_possible()?;
-        Ok(whole)
+        stored.check_possible()?;
+        Ok(stored)
     }
 
     fn check_possible(&self) -> Result<(), Rejected> {
@@ -153,17 +163,18 @@ impl Constraints {
 
 const FIELD: &str = "spec.constraints";
 
-fn of_project(group: &Group, project: &ProjectName) -> Result<Group, Rejected> {
+fn qualify_group(group: &Group, project: &ProjectName) -> Result<Group, Rejected> {
     let prefix = format!("{project}/");
     let name = group.as_str().strip_prefix(&prefix).unwrap_or_else(|| group.as_str());
     if name.is_empty() || name.contains('/') || !is_label_text(name) {
-        let message = format!("{:?} is no name for a group of project {project}", bounded(name));
+        let message = format!("{:?} is no name for a group of project {project}", truncate_text(name));
         return Err(Rejected::bad_argument(FIELD, message, "use letters, digits and - _ ., at most 63"));
     }
     Ok(Group::named(prefix + name))
 }
 
-/// An unknown resource name is far more often a typo than a host that has yet to join.
+/// Whether a resource is cluster-wide. A name that neither the cluster nor a host has is refused, because it is far more often a typo than
+/// the resource of a host that has yet to join.
 fn is_shared(state: &State, name: &str, amount: u64) -> Result<bool, Rejected> {
     match state.shared_resources().get(name) {
         Some(all) if amount <= *all => Ok(true),
@@ -199,7 +210,7 @@ pub(crate) fn check_names<'a>(
     }
     match names.find(|name| name.is_empty() || !is_label_text(name)) {
         Some(name) => {
-            Err(Rejected::bad_argument(field, format!("{:?} is not a valid name", bounded(name)), next))
+            Err(Rejected::bad_argument(field, format!("{:?} is not a valid name", truncate_text(name)), next))
         }
         None => Ok(()),
     }
@@ -221,13 +232,15 @@ pub(crate) fn check_amounts(field: &str, amounts: &Amounts) -> Result<(), Reject
     }
 }
 
-/// Adds to or subtracts from a sum; zero entries are removed, so that equal rows give equal sums.
-pub fn count<'a>(sum: &mut Amounts, amounts: impl IntoIterator<Item = (&'a String, &'a u64)>, enter: bool) {
+/// Adds `amounts` to `sum`, or subtracts them if `adding` is false. Entries that reach zero are removed, so that equal totals compare
+/// equal.
+// RENAME: adjust_amounts
+pub fn count<'a>(sum: &mut Amounts, amounts: impl IntoIterator<Item = (&'a String, &'a u64)>, adding: bool) {
     for (name, amount) in amounts {
         match sum.get_mut(name) {
-            Some(has) if enter => *has += amount,
-            Some(has) if *has > *amount => *has -= amount,
-            None if enter => drop(sum.insert(name.clone(), *amount)),
+            Some(current) if adding => *current += amount,
+            Some(current) if *current > *amount => *current -= amount,
+            None if adding => drop(sum.insert(name.clone(), *amount)),
             _ => drop(sum.remove(name)),
         }
     }
@@ -242,7 +255,7 @@ pub struct Shortage<'a> {
     pub all: u64,
 }
 
-fn supply<'a>(
+fn availability<'a>(
     needed: &'a Amounts,
     all: &'a Amounts,
     used: &'a Amounts,
@@ -258,17 +271,18 @@ pub fn shortages<'a>(
     all: &'a Amounts,
     used: &'a Amounts,
 ) -> impl Iterator<Item = Shortage<'a>> {
-    supply(needed, all, used).filter(|one| one.needed > one.free)
+    availability(needed, all, used).filter(|one| one.needed > one.free)
 }
 
 /// How many runners the free amounts are enough for.
 #[must_use]
 pub fn enough_for(needed: &Amounts, all: &Amounts, used: &Amounts) -> usize {
-    let least = supply(needed, all, used).filter_map(|one| one.free.checked_div(one.needed)).min();
+    let least = availability(needed, all, used).filter_map(|one| one.free.checked_div(one.needed)).min();
     least.and_then(|least| least.try_into().ok()).unwrap_or(usize::MAX)
 }
 
 /// No resources.
+// RENAME: NO_AMOUNTS
 pub static NOTHING: Amounts = Amounts::new();
 
 impl State {
@@ -279,7 +293,7 @@ impl State {
     }
 
     /// How many more runners with these constraints the shared resources allow.
-    pub(crate) fn shared_room(&self, constraints: &Constraints) -> usize {
+    pub(crate) fn shared_capacity(&self, constraints: &Constraints) -> usize {
         enough_for(&constraints.shared, self.shared_resources(), self.shared_in_use())
     }
 }

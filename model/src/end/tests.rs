@@ -1,24 +1,26 @@
-//! Tests each cell of the decision table, directly and through the commands, and every order in which proofs can arrive.
+//! Tests each cell of the table that decides whether an ended runner starts again: directly, through the commands, and with the proofs of
+//! the end arriving in every order. `Lab` is an in-memory cluster. An epoch is one start of a runner. A fence is the leader's declaration
+//! that runners on a silent host are dead, so that they may start elsewhere; it is said to cover those runners.
 
-use super::Follows::{AtOnce, Elsewhere, Policy, Stays};
+use super::Action::{AtOnce, Elsewhere, Policy, Stays};
 use super::*;
 use crate::command::{DeclareHostDead, DeclareRunnerDead, DrainHost, RaiseIncarnation};
 use crate::lab::Lab;
 use crate::{Command, Epoch, HostId, HostState, RunnerId, invariant};
 
-const RUNS: [(OnDisconnect, RestartPolicy); 4] = [
+const POLICIES: [(OnDisconnect, RestartPolicy); 4] = [
     (OnDisconnect::Keep, RestartPolicy::Never),
     (OnDisconnect::Stop, RestartPolicy::Never),
     (OnDisconnect::Stop, RestartPolicy::OnFailure),
     (OnDisconnect::Stop, RestartPolicy::Always),
 ];
 
-/// As the documentation has it: for each cause what follows under each of [`RUNS`].
-const TABLE: [(Cause, [Follows; 4]); 7] = [
+/// The table from the documentation: for each cause, the action under each of [`POLICIES`].
+const TABLE: [(Cause, [Action; 4]); 7] = [
     (Cause::Success, [Stays, Stays, Stays, Policy]),
     (Cause::Failure, [Stays, Stays, Policy, Policy]),
     (Cause::Person, [Stays, Stays, Stays, Stays]),
-    (Cause::NoStart, [Stays, Elsewhere, Elsewhere, Elsewhere]),
+    (Cause::StartFailed, [Stays, Elsewhere, Elsewhere, Elsewhere]),
     (Cause::Machine, [Stays, Elsewhere, Elsewhere, Elsewhere]),
     (Cause::Drain, [AtOnce, AtOnce, AtOnce, AtOnce]),
     (Cause::Memory, [Elsewhere, Elsewhere, Elsewhere, Elsewhere]),
@@ -27,15 +29,15 @@ const TABLE: [(Cause, [Follows; 4]); 7] = [
 #[test]
 fn every_cell_is_what_the_documentation_says() {
     for (cause, row) in TABLE {
-        for ((on_disconnect, restart), expected) in RUNS.into_iter().zip(row) {
-            let asked = |ran| Asked::Run { on_disconnect, restart, ran };
-            assert_eq!(follows(cause, asked(true)), expected, "{cause:?} {restart:?}");
-            // P10: a runner never known to run has nothing to lose.
-            let unheard = if cause == Cause::Machine { Elsewhere } else { expected };
-            assert_eq!(follows(cause, asked(false)), unheard, "{cause:?} {restart:?}");
+        for ((on_disconnect, restart), expected) in POLICIES.into_iter().zip(row) {
+            let requested = |ran| Requested::Run { on_disconnect, restart, ran };
+            assert_eq!(action_for(cause, requested(true)), expected, "{cause:?} {restart:?}");
+            // A runner that was never reported running has no work to lose, so it restarts (rule P10 in docs/protocol.md).
+            let if_never_ran = if cause == Cause::Machine { Elsewhere } else { expected };
+            assert_eq!(action_for(cause, requested(false)), if_never_ran, "{cause:?} {restart:?}");
         }
-        assert_eq!(follows(cause, Asked::Kill), Stays);
-        assert_eq!(follows(cause, Asked::Restart), AtOnce);
+        assert_eq!(action_for(cause, Requested::Kill), Stays);
+        assert_eq!(action_for(cause, Requested::Restart), AtOnce);
     }
 }
 
@@ -51,9 +53,9 @@ fn reported() -> Vec<(Exit, Cause)> {
         (ended("host_stopped"), Cause::Person),
         (ended("restarted"), Cause::Drain),
         (exit(Some(0), None, "killed"), Cause::Person),
-        (exit(None, None, "start_failed: out of processes"), Cause::NoStart),
-        (exit(None, None, "workdir_missing"), Cause::NoStart),
-        (exit(None, None, "program_missing"), Cause::NoStart),
+        (exit(None, None, "start_failed: out of processes"), Cause::StartFailed),
+        (exit(None, None, "workdir_missing"), Cause::StartFailed),
+        (exit(None, None, "program_missing"), Cause::StartFailed),
         (ended("lease_expired"), Cause::Machine),
         (ended("host_shutdown"), Cause::Machine),
         (exit(None, None, "shim_lost"), Cause::Machine),
@@ -86,25 +88,30 @@ fn ended_with(lab: &Lab, runner: RunnerId, epoch: Epoch, exit: &Exit) -> crate::
 fn every_reported_end_leads_to_its_cell() {
     for (exit, cause) in reported() {
         let row = TABLE.iter().find(|(of, _)| *of == cause).unwrap().1;
-        for (asked, expected) in RUNS.into_iter().zip(row) {
-            for wish in [None, Some(Asked::Kill), Some(Asked::Restart)] {
+        for (requested, expected) in POLICIES.into_iter().zip(row) {
+            for later_request in [None, Some(Requested::Kill), Some(Requested::Restart)] {
                 let (mut lab, a, _) = lab();
-                let runner = launch(&mut lab, asked);
+                let runner = launch(&mut lab, requested);
                 let epoch = lab.assign(runner, a).unwrap();
                 lab.report(a, vec![lab.observed(runner, epoch, 1, RunnerState::Running)]).unwrap();
-                let expected = match wish {
-                    Some(Asked::Kill) => lab.kill(&[runner], false).map(|_| Stays).unwrap(),
+                let expected = match later_request {
+                    Some(Requested::Kill) => lab.kill(&[runner], false).map(|_| Stays).unwrap(),
                     Some(_) => lab.restart(runner).map(|_| AtOnce).unwrap(),
                     None => expected,
                 };
                 lab.report(a, vec![ended_with(&lab, runner, epoch, &exit)]).unwrap();
                 let record = lab.state.runner(runner).unwrap();
-                let goes_on = record.state == RunnerState::Pending;
-                assert_eq!(goes_on, expected != Stays, "{exit:?} {asked:?} {wish:?}: {record:?}");
+                let continues = record.state == RunnerState::Pending;
+                assert_eq!(
+                    continues,
+                    expected != Stays,
+                    "{exit:?} {requested:?} {later_request:?}: {record:?}"
+                );
                 let waits = record.backs_off(lab.state.now()).is_some();
-                let at_first = expected == Policy || (expected == Elsewhere && cause == Cause::NoStart);
-                assert_eq!(waits, at_first, "{exit:?} {asked:?} {wish:?}: {record:?}");
-                if goes_on {
+                let should_wait =
+                    expected == Policy || (expected == Elsewhere && cause == Cause::StartFailed);
+                assert_eq!(waits, should_wait, "{exit:?} {requested:?} {later_request:?}: {record:?}");
+                if continues {
                     assert_eq!(record.earlier.last().unwrap().exit.reason, exit.reason, "the true cause");
                 }
             }
@@ -115,7 +122,7 @@ fn every_reported_end_leads_to_its_cell() {
 /// One way in which the cluster can come to know that an epoch is over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Proof {
-    /// The host reports the end, or lists it when it may not report.
+    /// The host sends the end in a report or, if the report is refused, in the list that it sends on reconnecting.
     Report,
     Fence,
     Reboot,
@@ -126,20 +133,20 @@ enum Proof {
     Removal,
 }
 
-struct Scene {
+struct Scenario {
     lab: Lab,
     host: HostId,
     runner: RunnerId,
     epoch: Epoch,
-    /// How it ended on its host; none: the machine died with it.
+    /// How the runner ended on its host, or `None` if it died with the machine.
     exit: Option<Exit>,
     boots: u64,
 }
 
-impl Scene {
-    fn new(asked: (OnDisconnect, RestartPolicy), exit: Option<Exit>) -> Self {
+impl Scenario {
+    fn new(requested: (OnDisconnect, RestartPolicy), exit: Option<Exit>) -> Self {
         let (mut lab, host, _) = lab();
-        let runner = launch(&mut lab, asked);
+        let runner = launch(&mut lab, requested);
         let epoch = lab.assign(runner, host).unwrap();
         lab.report(host, vec![lab.observed(runner, epoch, 1, RunnerState::Running)]).unwrap();
         lab.unreachable(host).unwrap();
@@ -161,7 +168,7 @@ impl Scene {
         }
     }
 
-    /// A refused proof is irrelevant at that point.
+    /// Applies a proof. A refusal is ignored: it means that the proof no longer applies.
     fn prove(&mut self, proof: Proof) {
         match proof {
             Proof::Report => {
@@ -183,12 +190,12 @@ impl Scene {
                 self.lab.system(Command::RaiseIncarnation(raise)).unwrap();
             }
             Proof::RunnerDead => {
-                let word = DeclareRunnerDead { runner: self.runner.to_string(), seen: None };
-                self.lab.user(Command::DeclareRunnerDead(word)).ok();
+                let declaration = DeclareRunnerDead { runner: self.runner.to_string(), seen: None };
+                self.lab.user(Command::DeclareRunnerDead(declaration)).ok();
             }
             Proof::HostDead => {
-                let word = DeclareHostDead { host: "a".into(), seen: None };
-                self.lab.user(Command::DeclareHostDead(word)).ok();
+                let declaration = DeclareHostDead { host: "a".into(), seen: None };
+                self.lab.user(Command::DeclareHostDead(declaration)).ok();
             }
             Proof::Removal => drop(self.lab.remove_host("a")),
         }
@@ -199,36 +206,36 @@ impl Scene {
     }
 }
 
-fn orders(proofs: &[Proof]) -> Vec<Vec<Proof>> {
+fn permutations(proofs: &[Proof]) -> Vec<Vec<Proof>> {
     if proofs.is_empty() {
         return vec![Vec::new()];
     }
     let mut all = Vec::new();
     for (at, first) in proofs.iter().enumerate() {
         let rest: Vec<_> = [&proofs[..at], &proofs[at + 1..]].concat();
-        all.extend(orders(&rest).into_iter().map(|order| [vec![*first], order].concat()));
+        all.extend(permutations(&rest).into_iter().map(|order| [vec![*first], order].concat()));
     }
     all
 }
 
-/// In every order of proofs, the outcome is the table cell of the real cause.
+/// Asserts that every order of `proofs` leads to the table's cell for `cause`.
 fn in_every_order(proofs: &[Proof], exit: Option<&Exit>, cause: Cause) {
     let row = TABLE.iter().find(|(of, _)| *of == cause).unwrap().1;
-    for (asked, expected) in RUNS.into_iter().zip(row) {
-        for order in orders(proofs) {
-            let mut scene = Scene::new(asked, exit.cloned());
+    for (requested, expected) in POLICIES.into_iter().zip(row) {
+        for order in permutations(proofs) {
+            let mut scene = Scenario::new(requested, exit.cloned());
             order.iter().for_each(|proof| scene.prove(*proof));
             let state = scene.state();
-            let goes_on = state == RunnerState::Pending;
-            assert_eq!(goes_on, expected != Stays, "{order:?} {exit:?} {asked:?}");
-            assert!(goes_on || state.is_ended(), "{order:?} {exit:?} {asked:?}: {state:?}");
-            assert_eq!(invariant::check(&scene.lab.state), [], "{order:?} {exit:?} {asked:?}");
+            let continues = state == RunnerState::Pending;
+            assert_eq!(continues, expected != Stays, "{order:?} {exit:?} {requested:?}");
+            assert!(continues || state.is_ended(), "{order:?} {exit:?} {requested:?}: {state:?}");
+            assert_eq!(invariant::check(&scene.lab.state), [], "{order:?} {exit:?} {requested:?}");
         }
     }
 }
 
 #[test]
-fn what_a_host_reports_counts_whenever_it_comes() {
+fn a_reported_exit_decides_in_any_order_of_proofs() {
     let causes = [Cause::Success, Cause::Failure, Cause::Person, Cause::Machine];
     for cause in causes {
         let (exit, _) = reported().into_iter().find(|(_, of)| *of == cause).unwrap();
@@ -239,7 +246,7 @@ fn what_a_host_reports_counts_whenever_it_comes() {
 }
 
 #[test]
-fn the_end_of_a_machine_is_one_whoever_says_so_first() {
+fn a_machine_failure_has_the_same_result_in_any_order_of_proofs() {
     in_every_order(&[Proof::Fence, Proof::Drain, Proof::RunnerDead, Proof::HostDead], None, Cause::Machine);
     in_every_order(&[Proof::Fence, Proof::Reboot, Proof::Drain, Proof::RunnerDead], None, Cause::Machine);
     in_every_order(&[Proof::Restore, Proof::Drain, Proof::HostDead, Proof::Reboot], None, Cause::Machine);

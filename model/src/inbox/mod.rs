@@ -1,5 +1,8 @@
-//! Questions that agents ask of people, and the rules that answer some of them (S7). A row has the beginning of the text;
-//! the whole input stays on the host.
+//! The inbox: questions that agent programs ask of people, and the policies that answer some automatically (rule S7 in docs/protocol.md). A
+//! question asks for a permission, a choice or the approval of a plan. Its row holds the beginning of the text; the full text stays on the
+//! host.
+//!
+//! A question belongs to one epoch (one start) of a runner, and is closed when that epoch ends.
 
 mod policy;
 
@@ -9,13 +12,13 @@ use serde::Serialize;
 use uuid::Uuid;
 
 pub use policy::{POLICIES_MAX, PolicyRecord};
-pub(crate) use policy::{deciding, forget_person};
+pub(crate) use policy::{matching_policy, remove_policies_of};
 
 use crate::canonical;
 use crate::event::EventKind;
 use crate::id::{Epoch, HostId, ProjectName, RunnerId, RunnerName};
 use crate::identity::Actor;
-use crate::limits::bounded;
+use crate::limits::truncate_text;
 use crate::reply::{Code, Rejected};
 use crate::row::RowKey;
 use crate::runner::RunnerRecord;
@@ -28,7 +31,7 @@ pub const QUESTION_BYTES_MAX: usize = 4096;
 /// Limits on unclosed questions: per session, and for the cluster.
 pub const PENDING_OF_SESSION_MAX: usize = 32;
 pub const PENDING_MAX: usize = 10_000;
-/// Closed questions are kept so that a late answer can be told what happened.
+/// How many closed questions are kept, so that someone who answers too late can be told what happened.
 pub const CLOSED_KEPT: usize = 1000;
 const CHOICES_MAX: usize = 16;
 const LABEL_BYTES_MAX: usize = 200;
@@ -42,38 +45,40 @@ pub const OPTIONS: &str = "options";
 pub const PLAN: &str = "plan";
 /// The kind of a question that can only be answered at the terminal, and the source of such an answer.
 pub const TERMINAL: &str = "terminal";
-/// The source of an answer that a rule gave.
+/// The source of an answer that a policy gave.
 pub const POLICY: &str = "policy";
 pub(crate) const WITHDRAWN: &str = "the program took it back, or it was dismissed at the terminal";
 pub(crate) const EPOCH_OVER: &str = "the session has ended or moved";
 
 /// What a program asks.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
+// RENAME: QuestionContent
 pub struct Asked {
     pub kind: String,
     pub tool: String,
     pub text: String,
-    /// The host has more of the text.
+    /// Whether the text was truncated; the host has all of it.
     pub truncated: bool,
     pub choices: Vec<String>,
-    /// The program's own screen does not show it.
+    /// Whether the program's own screen does not show the question.
     pub hidden: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Answer {
-    /// One of the question's choices; empty for a free-text answer to options, and when a terminal does not reveal it.
+    /// One of the question's choices. It is empty for a free-text answer, and when the choice made at the terminal is unknown.
     pub choice: String,
     pub text: String,
-    /// None at the terminal.
+    /// Who answered, or `None` if the answer was typed at the terminal.
     pub by: Option<Actor>,
+    /// How the answer arrived, for example `cli`, `web` or `terminal`.
     pub through: String,
     pub at: Millis,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Closed {
-    /// Empty when the program has confirmed the answer.
+    /// Why the question was closed without an answer taking effect; empty if the program has confirmed the answer.
     pub because: String,
     pub at: Millis,
 }
@@ -96,17 +101,17 @@ pub struct QuestionRecord {
 }
 
 impl Asked {
-    /// Truncated to fit a row and safe to print, whatever a host sends.
+    /// A copy that fits in a row and is safe to print, whatever the host has sent.
     #[must_use]
     pub fn bounded(&self) -> Self {
         let text = visible(&self.text);
         let kind = [TOOL, PLAN, TERMINAL].into_iter().find(|kind| *kind == self.kind).unwrap_or(OPTIONS);
-        let label = |text: &String| cut(&visible(text).replace(['\n', '\t'], " "), LABEL_BYTES_MAX);
+        let label = |text: &String| truncate_to(&visible(text).replace(['\n', '\t'], " "), LABEL_BYTES_MAX);
         Self {
             kind: kind.into(),
             tool: label(&self.tool),
             truncated: self.truncated || text.len() > QUESTION_BYTES_MAX,
-            text: cut(&text, QUESTION_BYTES_MAX),
+            text: truncate_to(&text, QUESTION_BYTES_MAX),
             choices: self.choices.iter().take(CHOICES_MAX).map(label).collect(),
             hidden: self.hidden,
         }
@@ -130,7 +135,7 @@ impl QuestionRecord {
         }
     }
 
-    /// What became of it, as the end of a sentence that begins with "it".
+    /// Describes the question's state for a message, for example "is open" or "was answered at the terminal".
     #[must_use]
     pub fn outcome(&self) -> String {
         match (&self.closed, &self.answer) {
@@ -145,16 +150,16 @@ impl QuestionRecord {
         }
     }
 
-    pub(crate) fn has_its_epoch(&self, state: &State) -> bool {
-        state.runner(self.runner).is_some_and(|runner| self.is_of(runner))
+    pub(crate) fn is_epoch_live(&self, state: &State) -> bool {
+        state.runner(self.runner).is_some_and(|runner| self.belongs_to_live_epoch(runner))
     }
 
-    fn is_of(&self, runner: &RunnerRecord) -> bool {
+    fn belongs_to_live_epoch(&self, runner: &RunnerRecord) -> bool {
         runner.is_live() && runner.epoch == Some(self.epoch)
     }
 }
 
-/// The same for every attempt to open one question. `key` is the host's name for it.
+/// Derives a question's id, so that every attempt to open it gets the same one. `key` is the host's name for the question.
 #[must_use]
 pub fn question_id(session: Uuid, epoch: Epoch, key: &str) -> String {
     canonical::hash(&(session, epoch, key))[..5].iter().map(|byte| format!("{byte:02x}")).collect()
@@ -177,7 +182,7 @@ pub fn visible(text: &str) -> String {
     shown
 }
 
-pub(crate) fn cut(text: &str, bytes: usize) -> String {
+pub(crate) fn truncate_to(text: &str, bytes: usize) -> String {
     text[..text.floor_char_boundary(bytes)].to_owned()
 }
 
@@ -187,9 +192,9 @@ pub(crate) fn cut(text: &str, bytes: usize) -> String {
 /// No question matches, or several do.
 pub fn resolve<'a>(state: &'a State, text: &str) -> Result<&'a QuestionRecord, Rejected> {
     let text = text.to_ascii_lowercase();
-    let mut begun =
+    let mut matching =
         state.questions_from(&text).take_while(|row| !text.is_empty() && row.id.starts_with(&text));
-    match (begun.next(), begun.next()) {
+    match (matching.next(), matching.next()) {
         (Some(only), None) => Ok(only),
         (Some(_), Some(_)) => {
             let message = format!("several questions begin with {text}");
@@ -200,12 +205,12 @@ pub fn resolve<'a>(state: &'a State, text: &str) -> Result<&'a QuestionRecord, R
 }
 
 pub(crate) fn not_found(id: &str) -> Rejected {
-    let message = format!("there is no question {:?}, or it was closed long ago", bounded(id));
+    let message = format!("there is no question {:?}, or it was closed long ago", truncate_text(id));
     Rejected::new(Code::QuestionNotFound, message, "`stratavore inbox` lists the open ones")
 }
 
-/// `because` is empty if its answer counted.
-pub(crate) fn close(tx: &mut Tx<'_>, question: QuestionRecord, because: &str) {
+/// Closes a question, and drops the oldest closed one if too many are kept. `because` is empty if the answer took effect.
+pub(crate) fn close_question(tx: &mut Tx<'_>, question: QuestionRecord, because: &str) {
     let through = question.answer.as_ref().map_or("", |answer| &answer.through);
     let detail = if because.is_empty() { format!("answered through {through}") } else { because.to_owned() };
     tx.question_event(EventKind::QuestionClosed, &question, &detail);
@@ -218,11 +223,16 @@ pub(crate) fn close(tx: &mut Tx<'_>, question: QuestionRecord, because: &str) {
 
 /// Closes the questions of this runner's earlier epochs, or of the epoch that has just ended.
 pub(crate) fn close_with_epoch(tx: &mut Tx<'_>, runner: &RunnerRecord) {
-    let over: Vec<_> = tx.state().questions_of(runner.id).filter(|row| !row.is_of(runner)).cloned().collect();
-    over.into_iter().for_each(|question| close(tx, question, EPOCH_OVER));
+    let outdated: Vec<_> = tx
+        .state()
+        .questions_of(runner.id)
+        .filter(|row| !row.belongs_to_live_epoch(runner))
+        .cloned()
+        .collect();
+    outdated.into_iter().for_each(|question| close_question(tx, question, EPOCH_OVER));
 }
 
-/// A later project of that name must not inherit them.
+/// Removes a project's questions and policies, so that a later project of the same name does not inherit them.
 pub(crate) fn forget_project(tx: &mut Tx<'_>, project: &ProjectName) {
     let questions = tx.state().questions().filter(|row| row.project == *project);
     let policies = tx.state().policies().filter(|row| row.project.as_ref() == Some(project));

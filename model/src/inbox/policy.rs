@@ -1,4 +1,7 @@
-//! Rules that answer permission requests automatically.
+//! Policies: rules that allow or deny an agent program's request to use a tool, without asking a person. The `OpenQuestion` command
+//! consults them.
+//!
+//! A policy's pattern is matched against the request's subject, which is the command, path or URL that the tool would use.
 
 use serde::Serialize;
 
@@ -11,16 +14,16 @@ use crate::state::State;
 use crate::time::Millis;
 use crate::tx::Tx;
 
-/// Every request for permission is compared with all of them.
+/// The most policies in a cluster. It is limited because every request is compared with all of them.
 pub const POLICIES_MAX: usize = 1000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct PolicyRecord {
     pub id: String,
-    /// None: every project in which its author may answer.
+    /// The project that it applies to. `None` means every project in which its author may answer questions.
     pub project: Option<ProjectName>,
     pub tool: String,
-    /// Empty: every call of the tool.
+    /// The pattern for the subject. An empty one matches every use of the tool.
     pub pattern: String,
     pub allows: bool,
     pub created_by: Actor,
@@ -28,7 +31,7 @@ pub struct PolicyRecord {
 }
 
 impl PolicyRecord {
-    /// Whether its author may answer there now; without a project, everywhere.
+    /// Whether the policy's author currently may answer questions in `project`, or in all projects if it is `None`.
     #[must_use]
     pub fn has_authority(&self, state: &State, project: Option<&ProjectName>) -> bool {
         Roles::of(state, &self.created_by).has(UserRole::Developer, project)
@@ -40,25 +43,26 @@ impl PolicyRecord {
     }
 }
 
-/// The rule that answers a question; deny rules take precedence. `is_whole`: the subject was not truncated.
-pub(crate) fn deciding<'a>(
+/// The policy that answers a question; those that deny take precedence. `is_complete` is false if the subject was truncated, and then only
+/// a denial applies.
+pub(crate) fn matching_policy<'a>(
     state: &'a State,
     question: &QuestionRecord,
     subject: &str,
-    is_whole: bool,
+    is_complete: bool,
 ) -> Option<&'a PolicyRecord> {
     let applies = |rule: &&PolicyRecord| {
         question.asked.kind == TOOL
             && rule.project.as_ref().is_none_or(|project| *project == question.project)
             && rule.tool.eq_ignore_ascii_case(&question.asked.tool)
-            && (is_whole || !rule.allows)
+            && (is_complete || !rule.allows)
             && rule.has_authority(state, Some(&question.project))
             && rule.covers(subject)
     };
     state.policies().filter(applies).min_by_key(|rule| (rule.allows, rule.created_at))
 }
 
-pub(crate) fn forget_person(tx: &mut Tx<'_>, person: &Actor) {
+pub(crate) fn remove_policies_of(tx: &mut Tx<'_>, person: &Actor) {
     let theirs = tx.state().policies().filter(|rule| rule.created_by == *person);
     let theirs: Vec<_> = theirs.map(|rule| RowKey::Policy(rule.id.clone())).collect();
     theirs.into_iter().for_each(|rule| tx.remove(rule));
@@ -69,24 +73,25 @@ fn is_operator(c: char) -> bool {
     c.is_control() || ";&|<>$`(){}".contains(c)
 }
 
-/// Shell operators must appear literally in the pattern, and so must a parent-directory step in a path.
+/// Whether an allowing pattern matches. `*` never matches a shell operator or `..`, so it cannot allow a second command or a path outside a
+/// directory.
 fn allows(pattern: &str, subject: &str) -> bool {
     let operators = |text: &str| text.chars().filter(|c| is_operator(*c)).count();
-    let ways_up = |text: &str| {
+    let parent_steps = |text: &str| {
         let plain = text.replace(['\'', '"', '\\'], "");
         plain.split(['/', ' ', '=']).filter(|part| *part == "..").count()
     };
     operators(pattern) == operators(subject)
-        && ways_up(pattern) >= ways_up(subject)
+        && parent_steps(pattern) >= parent_steps(subject)
         && matches(pattern, subject)
 }
 
-/// Matches the whole subject, or any of the commands in it.
+/// Whether a denying pattern matches the whole subject or any one of the commands in it.
 fn denies(pattern: &str, subject: &str) -> bool {
     matches(pattern, subject) || subject.split(is_operator).any(|part| matches(pattern, part.trim()))
 }
 
-/// `*` stands for any text.
+/// Glob matching in which `*` stands for any text.
 fn matches(pattern: &str, text: &str) -> bool {
     let mut pieces = pattern.split('*');
     let Some(rest) = text.strip_prefix(pieces.next().unwrap_or("")) else { return false };

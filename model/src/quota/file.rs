@@ -1,4 +1,6 @@
-//! The limits that come with a launch: those of `.stratavore.yaml`, and `--token-limit`.
+//! The limits that a launch brings along: those in the project's `.stratavore.yaml` (the file), and `--token-limit`. The launch command
+//! validates them here, and turns the token limits into budgets. A budget's scope names whose spending it counts, such as `global` or
+//! `project:NAME`.
 
 use serde::Serialize;
 use uuid::Uuid;
@@ -34,7 +36,7 @@ pub fn file_scope(project: &str) -> String {
 }
 
 impl RunnerSpec {
-    /// Whether its tokens are counted.
+    /// Whether the runner runs an agent program. Only then are its tokens counted.
     #[must_use]
     pub fn has_agent(&self) -> bool {
         self.session.as_ref().is_some_and(|session| session.agent != "command")
@@ -46,7 +48,7 @@ impl RunnerSpec {
         self.file.as_ref().is_some_and(|file| file.tokens_per_day > 0)
     }
 
-    /// Whether `file` was just read from its tree, rather than inherited by a fork or a resume.
+    /// Whether `file` was read for this launch, rather than inherited from the session that it forks or resumes.
     fn has_read_file(&self) -> bool {
         self.session.as_ref().is_none_or(|session| {
             let inherits = |scope: &str| session.resumes || scope.parse::<Uuid>().is_ok();
@@ -77,8 +79,8 @@ pub(super) fn check(spec: &RunnerSpec) -> Result<(), Rejected> {
     amounts.try_for_each(|it| check_amount(it, file.quotas.of(it))).map_err(|refused| wrong(&refused.message))
 }
 
-/// Creates the budgets that a new runner asks for, and records its file as the project's.
-pub(crate) fn note_launch(tx: &mut Tx<'_>, runner: &RunnerRecord) {
+/// Creates the budgets that a new runner asks for, and stores the runner's copy of the file in the project's row.
+pub(crate) fn record_launch(tx: &mut Tx<'_>, runner: &RunnerRecord) {
     let (spec, is_read) = (&*runner.spec, runner.spec.has_read_file());
     if let Some(project) = tx.state().project(&runner.project)
         && project.file != spec.file
@@ -112,7 +114,8 @@ pub(crate) fn note_launch(tx: &mut Tx<'_>, runner: &RunnerRecord) {
     }
 }
 
-/// The file's budget. Apply has no calendar, so the budget starts with an expired day and the leader then sets the current one.
+/// A new daily budget for the file's token limit. This crate has no calendar, so the budget begins with an expired period, which the leader
+/// then replaces by the current day.
 fn new_budget(tx: &Tx<'_>, runner: &RunnerRecord, amount: u64) -> Budget {
     Budget {
         scope: file_scope(runner.project.as_str()),

@@ -1,3 +1,6 @@
+//! Tests of the CPU and memory quotas. `Lab` is an in-memory cluster. A share is what a runner counts as if its launch requested no amount.
+//! `god` is an operator's reason for exempting a runner from quotas and budgets, and is empty for other runners.
+
 use super::*;
 use crate::Command;
 use crate::command::SetResourceQuotas;
@@ -57,7 +60,7 @@ fn a_share_is_an_equal_part_that_the_file_can_only_lower() {
 }
 
 #[test]
-fn apply_holds_a_quota_also_for_what_waited_before_it_was_set() {
+fn a_new_quota_also_applies_to_runners_that_were_already_waiting() {
     let mut lab = Lab::new();
     let host = lab.host("a", 9);
     lab.create_project("web", 9).unwrap();
@@ -75,7 +78,7 @@ fn apply_holds_a_quota_also_for_what_waited_before_it_was_set() {
 }
 
 #[test]
-fn what_can_never_fit_is_refused_and_the_queue_counts_for_what_must_not_wait() {
+fn oversized_launches_are_refused_and_no_queue_counts_queued_runners() {
     let mut lab = Lab::new();
     lab.host("a", 9);
     lab.create_project("web", 9).unwrap();
@@ -87,8 +90,8 @@ fn what_can_never_fit_is_refused_and_the_queue_counts_for_what_must_not_wait() {
     let runners = launch(&mut lab, 3, |spec| spec.memory_bytes = 40 * MIB).unwrap();
     let reasons: Vec<_> = runners.iter().map(|id| lab.state.runner(*id).unwrap().reason.as_str()).collect();
     assert_eq!(reasons, ["", "", QUOTA_REACHED]);
-    let mut impatient = lab.launch_command("web", 1);
-    (impatient.spec.memory_bytes, impatient.no_queue) = (40 * MIB, true);
-    let refused = lab.user(Command::Launch(impatient)).unwrap_err();
+    let mut no_queue_launch = lab.launch_command("web", 1);
+    (no_queue_launch.spec.memory_bytes, no_queue_launch.no_queue) = (40 * MIB, true);
+    let refused = lab.user(Command::Launch(no_queue_launch)).unwrap_err();
     assert!(refused.message.contains("80 MiB in use and 40 MiB more needed"), "{refused:?}");
 }

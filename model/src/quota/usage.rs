@@ -1,9 +1,12 @@
-//! Whether more runners fit the quotas: the one rule behind planning, explaining and the check in apply.
+//! Whether more runners fit the quotas on runners, CPU and memory. The scheduler's planning, its explanations and the final check of a
+//! placement all use this code, so they cannot disagree.
+//!
+//! Arrays of three amounts are indexed by [`Resource`]. A runner that requested no CPU or memory counts as a default amount, its share.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::{Resource, Rules, Scope, share};
+use super::{ApplicableQuotas, Resource, Scope, share};
 use crate::id::ProjectName;
 use crate::runner::RunnerSpec;
 use crate::state::State;
@@ -30,10 +33,10 @@ impl<'a> Usage<'a> {
         }
     }
 
-    /// The quota that `count` more such runners would exceed. One that they could never fit comes first.
+    /// A quota that `count` more runners with this spec would exceed, preferring one that they could never fit.
     #[must_use]
     pub fn excess(&self, project: &ProjectName, spec: &RunnerSpec, count: usize) -> Option<Excess> {
-        let rules = Rules::of(self.state, project, spec).filter(|_| count > 0)?;
+        let rules = ApplicableQuotas::of(self.state, project, spec).filter(|_| count > 0)?;
         let each = rules.share(spec).counted(spec);
         let exceeded = rules.limits().filter_map(|(scope, resource, limit)| {
             let at = resource as usize;
@@ -45,7 +48,7 @@ impl<'a> Usage<'a> {
                 }
             };
             let (needed, limit) = (each[at] * count as u128, u128::from(limit));
-            // Runners that need not start together can take turns.
+            // Runners that need not start together can run one after another, so only one has to fit at a time.
             let at_once = if spec.together { needed } else { each[at] };
             (used + needed > limit).then(|| Excess {
                 scope,
@@ -61,7 +64,7 @@ impl<'a> Usage<'a> {
     }
 }
 
-/// A quota that holds runners back.
+/// A quota that would be exceeded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Excess {
     pub scope: Scope,
@@ -74,13 +77,13 @@ pub struct Excess {
 }
 
 impl Excess {
-    /// Whether no end of other runners would help.
+    /// Whether the runners would exceed the quota even if all others ended.
     #[must_use]
     pub const fn is_permanent(&self) -> bool {
         self.at_once > self.limit
     }
 
-    /// Which one it is.
+    /// Names the quota, for messages.
     #[must_use]
     pub fn quota(&self) -> String {
         let name = self.resource.name();

@@ -1,8 +1,9 @@
-//! The states of a runner, and the transitions between them.
+//! The states of a runner, and the transitions between them. An epoch is one start of a runner.
 
 use serde::Serialize;
 
-/// What is known of a runner's current epoch. Lost and stop-requested are overlays: see [`RunnerRecord::shown_state`].
+/// The stored state of a runner's current epoch. Whether the runner is lost (its host is silent) or was asked to stop is stored separately;
+/// [`ShownState`] combines all three.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum RunnerState {
     /// Queued: waits for quota or for a host.
@@ -18,7 +19,7 @@ pub enum RunnerState {
 }
 
 impl RunnerState {
-    /// Every state, in the order of the table.
+    /// Every state, in the order of declaration.
     pub const ALL: [Self; 7] = [
         Self::Pending,
         Self::Starting,
@@ -43,7 +44,8 @@ impl RunnerState {
         }
     }
 
-    /// P15: within an epoch the rank never falls; running and paused share one.
+    /// How far the runner has progressed. Within an epoch the rank never falls, so an outdated report can be recognised (rule P15 in
+    /// docs/protocol.md).
     #[must_use]
     pub const fn rank(self) -> u8 {
         match self {

@@ -1,10 +1,12 @@
-//! S1: how a runner gets a session, and what the runner's end means for it.
+//! How a runner becomes the owner of a session, and what the runner's end means for the session. A session has at most one owner: the
+//! runner that currently runs its agent program (rule S1 in docs/protocol.md). The launch, restart and move commands use this. An epoch is
+//! one start of a runner.
 
 use std::sync::Arc;
 
 use uuid::Builder;
 
-use super::{SessionRecord, SessionSpec, Summary, Workspace, known, of_runner};
+use super::{SessionRecord, SessionSpec, Summary, Workspace, known_session, of_runner};
 use crate::canonical;
 use crate::event::EventKind;
 use crate::fit::{Need, misfit};
@@ -20,8 +22,9 @@ use crate::tx::Tx;
 /// If this many hosts die under a session within [`LOSSES_MS`], the session may be what kills them.
 const LOSSES_MAX: usize = 3;
 const LOSSES_MS: u64 = 60 * 60 * 1000;
-/// Reason of the runner of such a session.
+/// The end reason of a runner whose session is not resumed because of [`LOSSES_MAX`].
 pub(crate) const LOST_THREE_HOSTS: &str = "lost_three_hosts";
+/// The exit code with which a session's runner reports that it could not start the agent program.
 const NOT_STARTED: i32 = 125;
 const NAME_BYTES_MAX: usize = 128;
 const MESSAGE_BYTES_MAX: usize = 16 * 1024;
@@ -33,7 +36,7 @@ pub(crate) fn complete(
     spec: &mut RunnerSpec,
     count: usize,
 ) -> Result<(), Rejected> {
-    check_wished_host(state, spec)?;
+    check_requested_host(state, spec)?;
     let Some(wanted) = spec.session.as_deref_mut() else { return Ok(()) };
     let scope = wanted.origin.as_ref().map(|origin| &origin.scope);
     let longest =
@@ -47,8 +50,8 @@ pub(crate) fn complete(
         if count > 1 {
             return Err(Rejected::bad_argument("count", "a session has one owner", "fork it for more"));
         }
-        let session = known(state, wanted.id)?;
-        session.check_rests(state)?;
+        let session = known_session(state, wanted.id)?;
+        session.check_no_owner(state)?;
         if session.project != *project {
             let message = format!("session {} is of project {}", session.name, session.project);
             return Err(Rejected::bad_argument("project", message, "resume it there"));
@@ -70,8 +73,9 @@ pub(crate) fn complete(
     Ok(())
 }
 
-/// From then on the host of a resume is only a preference, so one that does not fit would be skipped silently.
-fn check_wished_host(state: &State, spec: &RunnerSpec) -> Result<(), Rejected> {
+/// Checks the host that `resume --host` names. After the launch that host is only a preference, so an unsuitable one would be skipped
+/// without the user noticing.
+fn check_requested_host(state: &State, spec: &RunnerSpec) -> Result<(), Rejected> {
     let resumed =
         spec.session.as_ref().filter(|wanted| wanted.resumes).and_then(|wanted| state.session(wanted.id));
     match resumed.filter(|session| session.spec.host.is_empty() && !spec.host.is_empty()) {
@@ -94,13 +98,15 @@ pub(crate) fn check_fits(
     Err(Rejected::new(Code::NoHost, message, "look at `stratavore hosts`, or name another"))
 }
 
-/// An agent's runner that ends with [`NOT_STARTED`] never executed the program. If it was resuming automatically, no person is there to
-/// read why, and another host may work.
-pub(crate) fn note_failed_start(runner: &RunnerRecord, end: &mut End) {
-    let goes_on =
+/// Turns an exit with [`NOT_STARTED`] into a failed start if the session was resuming automatically. No person is there to read the error
+/// then, and another host may work.
+pub(crate) fn detect_failed_start(runner: &RunnerRecord, end: &mut End) {
+    let continues =
         runner.restarts > 0 && runner.spec.session.as_ref().is_some_and(|spec| spec.agent != "command");
-    if let Some(exit) =
-        end.exit.as_mut().filter(|exit| goes_on && exit.code == Some(NOT_STARTED) && exit.reason == "exited")
+    if let Some(exit) = end
+        .exit
+        .as_mut()
+        .filter(|exit| continues && exit.code == Some(NOT_STARTED) && exit.reason == "exited")
     {
         (end.state, end.reason, exit.reason) =
             (RunnerState::Failed, "start_failed".into(), "start_failed".into());
@@ -112,15 +118,15 @@ pub(crate) fn take(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> RunnerRecord {
     let Some(wanted) = runner.spec.session.as_deref() else { return runner };
     let before = tx.state().session(wanted.id).filter(|_| wanted.resumes).cloned();
     let hash = canonical::hash(&(wanted.id, runner.id));
-    let made = Builder::from_random_bytes(std::array::from_fn(|at| hash[at])).into_uuid();
-    let id = if wanted.resumes { wanted.id } else { made };
+    let new_id = Builder::from_random_bytes(std::array::from_fn(|at| hash[at])).into_uuid();
+    let id = if wanted.resumes { wanted.id } else { new_id };
     let kind = if wanted.resumes { EventKind::SessionResumed } else { EventKind::SessionCreated };
     let mut spec = RunnerSpec {
         session: Some(Box::new(SessionSpec { id, ..wanted.clone() })),
         ..(*runner.spec).clone()
     };
     // `resume --host` only chooses where it resumes now, and does not pin a session that was unpinned.
-    let wish = runner.pinned;
+    let requested_host = runner.pinned;
     if before.as_ref().is_some_and(|before| before.spec.host.is_empty()) {
         (runner.pinned, spec.host) = (None, String::new());
     }
@@ -138,7 +144,7 @@ pub(crate) fn take(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> RunnerRecord {
         created_by,
         runner: Some(runner.id),
         joint,
-        wish,
+        wish: requested_host,
         summary,
         created_at,
         active_at: now,
@@ -162,18 +168,19 @@ pub(crate) fn check_still_owns(state: &State, runner: &RunnerRecord) -> Result<(
     }
 }
 
-/// Records the end of an epoch; false when the session must not resume automatically.
-pub(crate) fn may_go_on(tx: &mut Tx<'_>, runner: &RunnerRecord, reason: &str) -> bool {
+/// Records the end of an epoch in the session's row. Returns false if so many hosts have died under the session that it must not resume
+/// automatically.
+pub(crate) fn record_end_and_may_resume(tx: &mut Tx<'_>, runner: &RunnerRecord, reason: &str) -> bool {
     let Some(mut session) = of_runner(tx.state(), runner).cloned() else { return true };
     let now = tx.now();
     let died = [HOST_FENCED, HOST_REBOOTED].contains(&reason);
     session.losses.retain(|at| now.since(*at) < LOSSES_MS);
     session.losses.extend(died.then_some(now));
     session.active_at = now;
-    let goes_on = session.losses.len() < LOSSES_MAX;
-    if !goes_on {
+    let continues = session.losses.len() < LOSSES_MAX;
+    if !continues {
         session.losses.clear();
     }
     tx.put(session.into());
-    goes_on
+    continues
 }

@@ -1,3 +1,7 @@
+//! Tests of sessions and secrets. `Lab` is an in-memory cluster. A session's owner is the runner that currently runs it. An epoch is one
+//! start of a runner. A resume point (the joint) is where an epoch continues the conversation. A fence is the leader's declaration that
+//! runners on a silent host are dead, so that they may start elsewhere; it is said to cover those runners.
+
 use super::*;
 use crate::command::{
     Command, DeleteSession, DropSessions, JoinSession, MoveSession, NotePrograms, NoteSessions, SessionNote,
@@ -15,7 +19,7 @@ fn host(lab: &mut Lab, name: &str) -> HostId {
     host
 }
 
-fn farm() -> (Lab, HostId, HostId) {
+fn two_host_cluster() -> (Lab, HostId, HostId) {
     let mut lab = Lab::new();
     lab.create_project("web", 10).unwrap();
     let (a, b) = (host(&mut lab, "a"), host(&mut lab, "b"));
@@ -37,7 +41,7 @@ fn launch(lab: &mut Lab, resumed: Option<Uuid>) -> Result<(RunnerId, Uuid), Reje
     Ok((runner, of_runner(&lab.state, lab.state.runner(runner).unwrap()).unwrap().id))
 }
 
-fn die(lab: &mut Lab, host: HostId, runner: RunnerId) {
+fn fail_host(lab: &mut Lab, host: HostId, runner: RunnerId) {
     lab.unreachable(host).unwrap();
     lab.fence(host, 1_000_000, &[runner]).unwrap();
 }
@@ -49,12 +53,12 @@ fn join(lab: &mut Lab, session: Uuid, epoch: Epoch, offset: u64) -> Result<(), R
 
 #[test]
 fn s1_a_session_has_one_owner_until_nothing_of_it_is_left() {
-    let (mut lab, a, b) = farm();
+    let (mut lab, a, b) = two_host_cluster();
     let (first, session) = launch(&mut lab, None).unwrap();
     let refusal = |lab: &mut Lab| launch(lab, Some(session)).unwrap_err();
     lab.assign(first, a).unwrap();
     assert_eq!(refusal(&mut lab).code, Code::SessionOwned);
-    die(&mut lab, a, first);
+    fail_host(&mut lab, a, first);
     assert_eq!(refusal(&mut lab).code, Code::SessionOwned, "between the fence and the next placement");
     lab.assign(first, b).unwrap();
     lab.unreachable(b).unwrap();
@@ -76,10 +80,10 @@ fn s1_a_session_has_one_owner_until_nothing_of_it_is_left() {
 
 #[test]
 fn s2_the_first_joint_of_an_epoch_counts_and_an_older_epoch_changes_nothing() {
-    let (mut lab, a, b) = farm();
+    let (mut lab, a, b) = two_host_cluster();
     let (runner, session) = launch(&mut lab, None).unwrap();
     let old = lab.assign(runner, a).unwrap();
-    die(&mut lab, a, runner);
+    fail_host(&mut lab, a, runner);
     let new = lab.assign(runner, b).unwrap();
     join(&mut lab, session, new, 100).unwrap();
     join(&mut lab, session, new, 200).unwrap();
@@ -101,7 +105,7 @@ fn s2_the_first_joint_of_an_epoch_counts_and_an_older_epoch_changes_nothing() {
 
 #[test]
 fn s3_a_deletion_stays_in_the_state_until_the_store_has_it() {
-    let (mut lab, ..) = farm();
+    let (mut lab, ..) = two_host_cluster();
     let (runner, session) = launch(&mut lab, None).unwrap();
     let delete = Command::DeleteSession(DeleteSession { session });
     assert_eq!(lab.user(delete.clone()).unwrap_err().code, Code::SessionOwned);
@@ -116,22 +120,22 @@ fn s3_a_deletion_stays_in_the_state_until_the_store_has_it() {
 }
 
 #[test]
-fn a_session_rests_after_three_hosts_have_died_under_it_in_an_hour() {
+fn a_session_is_not_resumed_after_three_hosts_died_under_it_in_an_hour() {
     for (between_ms, state) in [(60_000, "failed"), (40 * 60_000, "pending")] {
-        let (mut lab, a, b) = farm();
+        let (mut lab, a, b) = two_host_cluster();
         let (runner, session) = launch(&mut lab, None).unwrap();
         for host in [a, b, host(&mut lab, "c")] {
             lab.pass(between_ms);
             lab.assign(runner, host).unwrap();
-            die(&mut lab, host, runner);
+            fail_host(&mut lab, host, runner);
         }
         assert_eq!(lab.state.session(session).unwrap().shown_state(&lab.state), state);
     }
 }
 
 #[test]
-fn the_second_session_in_a_directory_gets_a_worktree_and_none_goes_where_its_program_is_not() {
-    let (mut lab, a, _) = farm();
+fn a_second_session_in_a_directory_gets_a_worktree_and_a_host_needs_the_program() {
+    let (mut lab, a, _) = two_host_cluster();
     let both = [(); 2].map(|()| launch(&mut lab, None).unwrap());
     let workspaces =
         both.map(|(_, id)| lab.state.session(id).unwrap().spec.session.as_ref().unwrap().workspace);
@@ -146,8 +150,8 @@ fn the_second_session_in_a_directory_gets_a_worktree_and_none_goes_where_its_pro
 }
 
 #[test]
-fn a_secret_is_for_its_person_or_its_project_and_in_no_event() {
-    let (mut lab, ..) = farm();
+fn a_secret_reaches_only_its_person_or_project_and_appears_in_no_event() {
+    let (mut lab, ..) = two_host_cluster();
     let (web, other): (ProjectName, ProjectName) = ("web".parse().unwrap(), "web-2".parse().unwrap());
     for (project, name, value) in [
         (None, "KEY", "own-value"),
@@ -158,12 +162,12 @@ fn a_secret_is_for_its_person_or_its_project_and_in_no_event() {
         let outcome = lab.apply(admin(), None, Command::SetSecret(set));
         assert!(!format!("{outcome:?}").contains("-value"), "{outcome:?}");
     }
-    let stranger = Actor::User("admin2".parse().unwrap());
+    let other_user = Actor::User("admin2".parse().unwrap());
     let of = |person: &Actor, project| {
         secret::variables(&lab.state, person, project).into_values().collect::<String>()
     };
     assert_eq!(
-        [of(&admin(), &web), of(&stranger, &web), of(&stranger, &other)],
+        [of(&admin(), &web), of(&other_user, &web), of(&other_user, &other)],
         ["own-value", "shared-value", ""]
     );
 }

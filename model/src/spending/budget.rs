@@ -1,4 +1,10 @@
-//! One budget: its window, the amounts spent and granted, and its messages.
+//! A budget: a limit on the tokens or dollars that sessions spend in a period. This file has its row and finds the budgets that apply to a
+//! session.
+//!
+//! A budget's scope names whose spending it counts, such as `global` or `project:NAME`. Its window is the current period. A grant is a part
+//! of a budget that a host may spend without asking again. A meter is the row with the usage and grants of one epoch (one start) of a
+//! session. A parked session has released its host, and resumes later. `god` is an operator's reason for exempting a runner from quotas and
+//! budgets, and is empty for other runners.
 
 use std::fmt;
 
@@ -19,8 +25,9 @@ use crate::tx::Tx;
 
 /// The scope of all sessions. The others are `project:NAME`, `file:PROJECT`, `user:NAME` and `session:ID`.
 pub const GLOBAL: &str = "global";
-/// A billion dollars. JSON parsers represent it exactly.
+/// The largest budget: a billion dollars in millionths. All JSON parsers represent this number exactly.
 pub(crate) const AMOUNT_MAX: u64 = 1_000_000_000_000_000;
+/// The percentages of a budget at which a warning event is emitted.
 const WARNINGS: [u32; 2] = [75, 90];
 
 macro_rules! words {
@@ -61,7 +68,7 @@ impl Unit {
     }
 }
 
-/// One period, according to a node's calendar.
+/// The start and end of one period, as a node has computed them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Window {
     pub since: Millis,
@@ -78,7 +85,7 @@ impl Window {
     }
 }
 
-/// A scope has one for each period and unit at most.
+/// The row of a budget. A scope has at most one for each period and unit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Budget {
     pub scope: String,
@@ -88,14 +95,14 @@ pub struct Budget {
     pub action: Action,
     pub time_zone: String,
     pub window: Window,
-    /// The entry that began the window.
+    /// The log entry that began the window. Grants from before it are invalid.
     pub opened: Epoch,
     pub spent: u64,
     /// The sum of what is left of its grants.
     pub granted: u64,
-    /// The largest request that had to wait for grants to be returned.
+    /// The cost of the largest request that has had to wait for other sessions to return their grants.
     pub wanted: u64,
-    /// The highest percentage reported in an event; also 100 when the remainder was too small for a request.
+    /// The highest percentage that an event has warned of. It is also 100 once a request did not fit in the remainder.
     pub warned: u32,
 }
 
@@ -105,12 +112,12 @@ pub struct Allowance {
     pub unit: Unit,
     pub left: u64,
     pub until: Millis,
-    /// Another session waits for it.
+    /// Whether the host should return the grant, because another session needs it.
     pub recalled: bool,
 }
 
 impl Budget {
-    /// Of its row.
+    /// The key of the budget's row.
     #[must_use]
     pub fn key(&self) -> String {
         format!("budget\0{}\0{}\0{}", self.scope, self.period.as_str(), self.unit.as_str())
@@ -129,12 +136,12 @@ impl Budget {
         self.unspent().saturating_sub(self.granted)
     }
 
-    /// [`Self::wanted`], while returned grants could cover it.
+    /// The amount to keep free for a waiting request: [`Self::wanted`], or 0 if even all unspent funds would not cover it.
     pub(super) const fn awaited(&self) -> u64 {
         if self.wanted <= self.unspent() { self.wanted } else { 0 }
     }
 
-    pub(super) fn gave(&self, grant: &Grant) -> bool {
+    pub(super) fn issued(&self, grant: &Grant) -> bool {
         grant.opened == self.opened && grant.budget == self.key()
     }
 
@@ -142,14 +149,14 @@ impl Budget {
         u128::from(self.spent) * 100 >= u128::from(self.amount) * u128::from(percent)
     }
 
-    /// Requests never use up the last token, so a small remainder that has refused a request counts as exhausted.
+    /// Whether the budget is used up. Requests never spend the very last token, so 90 % is enough once a request has been refused.
     #[must_use]
     pub fn is_exhausted(&self) -> bool {
         self.has_reached(if self.warned == 100 { 90 } else { 100 })
     }
 
-    /// The events that are due, each once in a window. `short`: a request needs more than is unspent.
-    pub(crate) fn warnings(&mut self, short: bool) -> Vec<(EventKind, String)> {
+    /// Returns the warning events that are due, each once per window. `request_refused` says that a request costs more than is unspent.
+    pub(crate) fn warnings(&mut self, request_refused: bool) -> Vec<(EventKind, String)> {
         let mut events = Vec::new();
         for percent in WARNINGS {
             if self.warned < percent && self.has_reached(percent) {
@@ -157,7 +164,7 @@ impl Budget {
                 events.push((EventKind::BudgetWarned, format!("{percent} % of {self} is spent")));
             }
         }
-        if self.warned < 100 && (short || self.has_reached(100)) {
+        if self.warned < 100 && (request_refused || self.has_reached(100)) {
             self.warned = 100;
             events.push((EventKind::BudgetExhausted, format!("{self} covers no further request")));
         }
@@ -210,8 +217,9 @@ pub fn time_zone_of<'a>(state: &'a State, project: &ProjectName) -> &'a str {
     own.or_else(|| others.next().map(|budget| &budget.time_zone)).map_or("UTC", String::as_str)
 }
 
-/// Moves the budgets of a project and its sessions from its `former` zone to its current one, from their next period on.
-pub(crate) fn follow_time_zone(tx: &mut Tx<'_>, project: &ProjectName, former: &str) {
+/// After a project's time zone has changed, moves the budgets of the project and its sessions from the `former` zone to the new one. This
+/// takes effect with their next period.
+pub(crate) fn update_budget_time_zones(tx: &mut Tx<'_>, project: &ProjectName, former: &str) {
     let state = tx.state();
     let zone = time_zone_of(state, project);
     if zone == former {
@@ -238,7 +246,7 @@ pub(super) fn name_of(person: &Actor) -> String {
 }
 
 impl Meter {
-    /// The widest first.
+    /// The scopes that the meter's session is in, the widest first.
     #[must_use]
     pub fn scopes(&self) -> [String; 4] {
         scopes_of(&self.project, &self.person, self.session)
@@ -253,18 +261,19 @@ impl Meter {
         all.flat_map(|scope| budgets(state, Some(&scope))).collect()
     }
 
-    /// Whether the budget can hold it back.
+    /// Whether the budget can delay or refuse this meter's requests.
     pub(super) fn is_subject_to(&self, state: &State, budget: &Budget) -> bool {
         let runner = self.runner.and_then(|id| state.runner(id));
         budget.action != Action::Warn && runner.is_none_or(|runner| runner.spec.god.is_empty())
     }
 
-    /// One for each budget that can hold it back.
+    /// What the host may spend of each budget that limits this meter.
     #[must_use]
     pub fn allowances(&self, state: &State) -> Vec<Allowance> {
         let allowance = |budget: &Budget| {
-            let left = self.grants.iter().find(|grant| budget.gave(grant)).map_or(0, |grant| grant.left);
-            // The budget was lowered, or answers exceeded their grants: all hosts must ask again.
+            let left = self.grants.iter().find(|grant| budget.issued(grant)).map_or(0, |grant| grant.left);
+            // More is granted than is left, because the budget was lowered or responses cost more than estimated. All hosts must then ask
+            // again.
             let overdrawn = budget.granted > budget.unspent();
             Allowance {
                 unit: budget.unit,
@@ -295,7 +304,7 @@ pub(crate) fn blocking_budget<'a>(
     all.find(|budget| budget.action == Action::Park && budget.unit.of(request) > budget.unspent())
 }
 
-/// Refuses an agent whose first request would fail, or with `no_queue` wait.
+/// Refuses to launch an agent program if a budget would refuse its first request or, with `no_queue`, delay it.
 pub(crate) fn check_launch(
     tx: &Tx<'_>,
     person: &Actor,
@@ -308,7 +317,7 @@ pub(crate) fn check_launch(
     else {
         return Ok(());
     };
-    let may_be_covered = || {
+    let may_have_subscription = || {
         let secrets = secret::variables(tx.state(), person, project);
         secrets.keys().any(|name| name.starts_with("CLAUDE_CODE_OAUTH_TOKEN"))
     };
@@ -316,10 +325,10 @@ pub(crate) fn check_launch(
         (budget.action == Action::Stop || (no_queue && budget.action == Action::Park))
             && budget.is_exhausted()
             && budget.window.contains(tx.now())
-            && (budget.unit == Unit::Tokens || !may_be_covered())
+            && (budget.unit == Unit::Tokens || !may_have_subscription())
     };
     let scopes = scopes(project.as_str(), person, session.id);
-    // If the file's limit was raised, this launch raises its budget.
+    // Ignore the budget from `.stratavore.yaml` if that file now has a higher limit, because this launch then raises the budget.
     let in_file = spec.file.as_ref().map_or(0, |file| file.tokens_per_day);
     let file = budgets(tx.state(), Some(&file_scope(project.as_str())));
     let scopes = scopes.into_iter().chain(spec.inherited_scopes());

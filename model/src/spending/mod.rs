@@ -1,5 +1,10 @@
-//! What sessions spend at model providers, and their budgets (S9, S10). Amounts are whole tokens and millionths of a dollar. Hosts price
-//! their requests and nodes compute the ends of periods, so apply needs no price list and no calendar.
+//! The rows that record what sessions spend at model providers, and their budgets (rules S9, S10 in docs/protocol.md). Amounts are whole
+//! tokens and millionths of a dollar. Hosts price their requests and nodes compute the ends of periods, so this crate needs no price list
+//! and no calendar.
+//!
+//! A host counts a runner's usage in a ledger, and reports the ledger's running totals. A meter is the row with the usage and grants of one
+//! epoch (one start) of a session. A grant is a part of a budget that a host may spend without asking again. The bill sums all usage by
+//! day.
 
 mod budget;
 mod settle;
@@ -12,7 +17,7 @@ use std::sync::Arc;
 use serde::Serialize;
 use uuid::Uuid;
 
-pub(crate) use self::budget::{AMOUNT_MAX, blocking_budget, check_launch, follow_time_zone};
+pub(crate) use self::budget::{AMOUNT_MAX, blocking_budget, check_launch, update_budget_time_zones};
 pub use self::budget::{
     Action, Allowance, Budget, GLOBAL, Period, Unit, Window, project_of, scopes, time_zone_of,
 };
@@ -23,9 +28,11 @@ use crate::row::Row;
 use crate::state::State;
 use crate::time::{DAY_MS, Millis};
 
-/// A meter outlives its last report by more than this, so a more recent total that finds no meter is not a replay.
+/// A meter is kept for longer than this after its last report. So if a total is more recent than this and has no meter, it cannot have been
+/// charged before.
 pub(crate) const REPLAY_MS: u64 = 30 * DAY_MS;
-/// A provider's limit of several days may end early when someone pays. Sessions that did not hit it themselves obey it only this long.
+/// How long other sessions obey a provider's rate limit that one session has hit. A limit of several days may end early when someone pays,
+/// so they try again after this time.
 pub const SHARED_WAIT_MS: u64 = 3_600_000;
 
 /// Sums over requests.
@@ -36,12 +43,12 @@ pub struct Usage {
     pub output: u64,
     pub cache_read: u64,
     pub cache_write: u64,
-    /// At list prices, also where a subscription covers it.
+    /// The cost at list prices, even if a subscription covers it.
     pub micro_usd: u64,
 }
 
 impl Usage {
-    /// Of all kinds.
+    /// The sum of input, output and cache tokens.
     #[must_use]
     pub fn tokens(&self) -> u64 {
         [self.output, self.cache_read, self.cache_write].into_iter().fold(self.input, u64::saturating_add)
@@ -71,19 +78,19 @@ pub struct Cost {
     pub micro_usd: u64,
 }
 
-/// What was bought, and how well that is known.
+/// The model and account that usage is billed to, and how exact the figures are.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct Item {
     pub model: String,
     pub account: String,
     pub subscription: bool,
-    /// The provider's own count is missing.
+    /// The provider gave no token count, so the usage is an estimate.
     pub estimated: bool,
     /// The price list did not have the model.
     pub unpriced: bool,
 }
 
-/// S9: the largest total that one ledger has reported for an item.
+/// The largest total that one ledger has reported for an item (rule S9).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Reading {
     pub ledger: String,
@@ -91,10 +98,10 @@ pub struct Reading {
     pub usage: Usage,
 }
 
-/// S10: a part of a budget that is set aside for one meter.
+/// A part of a budget that is set aside for one meter (rule S10).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Grant {
-    /// Its [`Budget::key`].
+    /// The [`Budget::key`] of the budget that it comes from.
     pub budget: String,
     /// The grant is invalid once [`Budget::opened`] differs from this.
     pub opened: Epoch,
@@ -113,15 +120,15 @@ pub struct Meter {
     pub account: String,
     pub readings: Vec<Reading>,
     pub grants: Vec<Grant>,
-    /// Grows when the grants are replaced, so that a delayed copy of an [`Ask`] cannot return what the host uses.
+    /// Grows whenever the grants are replaced, so that a delayed [`GrantRequest`] cannot return grants that the host is still using.
     pub revision: u64,
-    /// Why its last [`Ask`] got nothing, for the person.
+    /// Why the last [`GrantRequest`] was refused, as a message for the user.
     pub refusal: String,
-    /// The request shall fail instead of waiting.
+    /// Whether the refused model request must fail instead of waiting.
     pub stop: bool,
     pub closed: bool,
     pub changed_at: Millis,
-    /// The request that a budget has too little left for.
+    /// The cost of the model request that a budget has too little left for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refused: Option<Cost>,
 }
@@ -138,7 +145,7 @@ impl Meter {
 /// A line of the bill.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct Charge {
-    /// Days since 1970 in UTC, as providers bill; 0 for a project's sum of the lines that were merged to save space.
+    /// The day, counted from 1970 in UTC as providers do. 0 marks a line into which a project's old lines were merged to save space.
     pub day: u64,
     pub project: String,
     pub person: String,
@@ -156,7 +163,7 @@ impl Charge {
     }
 
     /// This charge added to the bill's existing line.
-    pub(crate) fn on_top(self, state: &State) -> Self {
+    pub(crate) fn added_to_bill(self, state: &State) -> Self {
         match state.spending(&self.key()) {
             Some(Spending::Charge(before)) => Self { usage: self.usage.plus(before.usage), ..self },
             _ => self,
@@ -164,12 +171,12 @@ impl Charge {
     }
 }
 
-/// A provider's last report about an account's use of a model. In a [`UsageReport`] its times are relative to the report.
+/// The rate limits that a provider last reported for an account and model. In a [`UsageReport`] its times are relative to the report.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct Limit {
     pub account: String,
     pub model: String,
-    /// No request before.
+    /// No request should be sent before this time.
     pub until: Millis,
     pub windows: Vec<LimitWindow>,
     pub seen_at: Millis,
@@ -190,7 +197,7 @@ pub struct Prices {
     pub text: String,
 }
 
-/// A row of the table.
+/// A row of the spending table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub enum Spending {
     Budget(Budget),
@@ -201,7 +208,7 @@ pub enum Spending {
 }
 
 impl Spending {
-    /// Its kind first, so that each kind is a range of the table.
+    /// The row's key. It begins with the kind of row, so that each kind is one range of the table.
     #[must_use]
     pub fn key(&self) -> String {
         match self {
@@ -229,7 +236,7 @@ macro_rules! ranges {
         $($(#[$doc])*
         pub fn $name<'a>(state: &'a State, only: Option<&str>) -> impl Iterator<Item = &'a $kind> + use<'a> {
             let prefix = only.map_or_else(|| $prefix.into(), |only| [$prefix, only, "\0"].concat());
-            state.spending_below(prefix).filter_map(|row| match row {
+            state.spending_with_prefix(prefix).filter_map(|row| match row {
                 Spending::$kind(row) => Some(row),
                 _ => None,
             })
@@ -248,18 +255,18 @@ ranges! {
 
 /// The bill, the oldest day first.
 pub fn charges(state: &State) -> impl Iterator<Item = &Charge> {
-    state.spending_below("charge\0".into()).filter_map(|row| match row {
+    state.spending_with_prefix("charge\0".into()).filter_map(|row| match row {
         Spending::Charge(charge) => Some(charge),
         _ => None,
     })
 }
 
-/// The bill lines of some days. They are shared with the state and outlive a read of it, so summing them delays no entry.
+/// The bill's lines for some days. It holds the rows by `Arc`, so the caller can release the state before summing them and delays no entry.
 #[derive(Debug)]
 pub struct Bill(Vec<Arc<Spending>>);
 
 impl Bill {
-    /// `days` count from 1970.
+    /// Selects the lines of `days`, which are counted from 1970.
     #[must_use]
     pub fn of(state: &State, days: Range<u64>) -> Self {
         let is_within =

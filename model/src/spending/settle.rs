@@ -1,4 +1,9 @@
-//! Computes the effects of a host's report about one meter. Read-only, so a node can check whether a report is worth an entry.
+//! Computes the effects of a host's usage report: charges, new grants, warnings, and runners to stop. It does not change the state, so a
+//! node can also use it to skip reports that would change nothing.
+//!
+//! A meter is the row with the usage and grants of one epoch (one start) of a session. A grant is a part of a budget that a host may spend
+//! without asking again. A host counts a runner's usage in a ledger, and reports the ledger's running totals. The proxy is the process on a
+//! host that model requests go through. A parked session has released its host, and resumes later.
 
 use std::collections::BTreeMap;
 
@@ -14,14 +19,14 @@ use crate::id::{Epoch, HostId, RunnerId};
 use crate::state::State;
 use crate::time::{DAY_MS, Millis};
 
-/// A grant includes one part in this many of what is free beyond its request: enough to keep working through an outage, while most is
-/// left for the others.
-const SHARE: u64 = 16;
+/// A grant covers its request plus the budget's free remainder divided by this number. That is enough to keep working through an outage,
+/// and leaves most for other sessions.
+const GRANT_DIVISOR: u64 = 16;
 const READINGS_MAX: usize = 1024;
 const LIMITS_MAX: usize = 32;
 const NAME_BYTES_MAX: usize = 128;
 
-/// A ledger's total for an item.
+/// A ledger's running total for one model and account.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Total {
     pub reading: Reading,
@@ -31,6 +36,7 @@ pub struct Total {
 
 /// The host has stopped using its grants, and requests new ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+// RENAME: GrantRequest
 pub struct Ask {
     /// The meter's revision, as the host knows it.
     pub revision: u64,
@@ -40,16 +46,17 @@ pub struct Ask {
     pub next: Cost,
 }
 
-/// One epoch of a session as its host counts it.
+/// A host's report on the usage of one epoch of a session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UsageReport {
     pub session: Uuid,
     pub epoch: Epoch,
-    /// Trusted only for a session that a restored cluster does not know.
+    /// The session's project. It is used only if the cluster does not know the session, after a restore from a backup.
     pub project: String,
     pub account: String,
     pub totals: Vec<Total>,
-    /// The totals are from transcripts, at the end of a turn: no proxy holds this program back.
+    /// Whether the program bypasses the proxy. Its totals are then read from its transcript after each turn, and its requests cannot be
+    /// held back.
     pub unproxied: bool,
     pub ask: Option<Ask>,
     pub limits: Vec<Limit>,
@@ -58,22 +65,23 @@ pub struct UsageReport {
 }
 
 impl UsageReport {
-    /// Whether it would change anything.
+    /// Whether applying the report would change the state.
     #[must_use]
+    // RENAME: changes_state
     pub fn is_news(&self, state: &State, now: Millis, host: HostId) -> bool {
         !settle(state, now, host, self).rows.is_empty()
     }
 }
 
-/// For apply to carry out.
+/// The changes that the `ChargeUsage` command must make for one report.
 #[derive(Debug, Default)]
 pub(crate) struct Effects {
     pub(crate) rows: Vec<Spending>,
-    /// Each with the scope that it concerns.
+    /// The events to emit, each with the scope of its budget (such as `project:NAME`) and its reason.
     pub(crate) events: Vec<(String, EventKind, String)>,
-    /// With the reason.
+    /// The runner to stop, with the reason.
     pub(crate) stop: Option<(RunnerId, String)>,
-    /// With the reason, and what the budgets have to cover before the runner resumes.
+    /// The runner to park, with the reason and the cost that its budgets must cover before it resumes.
     pub(crate) park: Option<(RunnerId, String, Cost)>,
 }
 
@@ -91,34 +99,35 @@ pub(crate) fn settle(state: &State, now: Millis, host: HostId, report: &UsageRep
     let found = before.cloned().or_else(|| new_meter(state, host, report));
     let Some(meter) = found.filter(|meter| meter.host == host) else { return Effects::default() };
     let budgets = meter.budgets(state).into_iter().cloned().collect();
-    let mut work =
+    let mut settlement =
         Settlement { state, now, meter, budgets, charges: BTreeMap::new(), effects: Effects::default() };
     for total in &report.totals {
-        let (item, more) = work.read(&total.reading);
-        if more != Usage::default() && (before.is_some() || total.age_ms < REPLAY_MS) {
-            work.charge(item, more, now.minus(total.age_ms.min(REPLAY_MS)), report.unproxied);
+        let (item, increase) = settlement.record_total(&total.reading);
+        if increase != Usage::default() && (before.is_some() || total.age_ms < REPLAY_MS) {
+            settlement.charge(item, increase, now.minus(total.age_ms.min(REPLAY_MS)), report.unproxied);
         }
     }
-    work.meter.closed |= report.closed;
-    if work.meter.closed {
-        work.grant(Ask::default());
-    } else if let Some(ask) = report.ask.filter(|ask| ask.revision == work.meter.revision) {
-        work.grant(ask);
+    settlement.meter.closed |= report.closed;
+    if settlement.meter.closed {
+        settlement.grant(Ask::default());
+    } else if let Some(ask) = report.ask.filter(|ask| ask.revision == settlement.meter.revision) {
+        settlement.grant(ask);
     }
-    let Settlement { meter, budgets, charges, mut effects, .. } = work;
+    let Settlement { meter, budgets, charges, mut effects, .. } = settlement;
     if before != Some(&meter) {
         effects.rows.push(Spending::Meter(Meter { changed_at: now, ..meter }));
     }
     effects.rows.extend(budgets.into_iter().map(Spending::Budget));
-    effects.rows.extend(charges.into_values().map(|charge| Spending::Charge(charge.on_top(state))));
-    effects
-        .rows
-        .extend(report.limits.iter().take(LIMITS_MAX).map(|said| Spending::Limit(limit(state, now, said))));
+    effects.rows.extend(charges.into_values().map(|charge| Spending::Charge(charge.added_to_bill(state))));
+    effects.rows.extend(
+        report.limits.iter().take(LIMITS_MAX).map(|reported| Spending::Limit(limit(state, now, reported))),
+    );
     effects.rows.retain(|row| state.spending(&row.key()) != Some(row));
     effects
 }
 
-/// A host opens the meter before the program starts, while the session's row names it. Only a restore loses one.
+/// Creates the meter for a first report. A host sends that before the program starts, so the session's row must name this host and epoch.
+/// The exception is an epoch from before a restore, which may have lost both meter and session.
 fn new_meter(state: &State, host: HostId, report: &UsageReport) -> Option<Meter> {
     let session = state.session(report.session);
     let joint = session.and_then(|session| session.joint).filter(|joint| joint.epoch == report.epoch);
@@ -131,9 +140,10 @@ fn new_meter(state: &State, host: HostId, report: &UsageReport) -> Option<Meter>
         epoch: report.epoch,
         host,
         runner: runner.map(|runner| runner.id),
-        project: session.map_or_else(|| name(&report.project), |session| session.project.to_string()),
+        project: session
+            .map_or_else(|| sanitize_name(&report.project), |session| session.project.to_string()),
         person: person.map(name_of).unwrap_or_default(),
-        account: name(&report.account),
+        account: sanitize_name(&report.account),
         readings: Vec::new(),
         grants: Vec::new(),
         revision: 0,
@@ -146,19 +156,24 @@ fn new_meter(state: &State, host: HostId, report: &UsageReport) -> Option<Meter>
 }
 
 impl Settlement<'_> {
-    /// S9: returns the usage above the largest total so far.
-    fn read(&mut self, said: &Reading) -> (Item, Usage) {
-        let item = Item { model: name(&said.item.model), account: name(&said.item.account), ..said.item };
-        let (ledger, readings) = (name(&said.ledger), &mut self.meter.readings);
+    /// Records a reported total, and returns by how much it exceeds the largest one so far. A repeated report therefore costs nothing
+    /// (rule S9 in docs/protocol.md).
+    fn record_total(&mut self, reported: &Reading) -> (Item, Usage) {
+        let item = Item {
+            model: sanitize_name(&reported.item.model),
+            account: sanitize_name(&reported.item.account),
+            ..reported.item
+        };
+        let (ledger, readings) = (sanitize_name(&reported.ledger), &mut self.meter.readings);
         if let Some(known) = readings.iter_mut().find(|known| known.ledger == ledger && known.item == item) {
-            let more = said.usage.combine(known.usage, u64::saturating_sub);
-            known.usage = known.usage.plus(more);
-            return (item, more);
+            let increase = reported.usage.combine(known.usage, u64::saturating_sub);
+            known.usage = known.usage.plus(increase);
+            return (item, increase);
         }
         if readings.len() == READINGS_MAX {
             return (item, Usage::default());
         }
-        readings.push(Reading { ledger, item: item.clone(), usage: said.usage });
+        readings.push(Reading { ledger, item: item.clone(), usage: reported.usage });
         if readings.len() == READINGS_MAX {
             let alert = format!(
                 "session {} has used too many models to be counted further; restart it",
@@ -166,15 +181,16 @@ impl Settlement<'_> {
             );
             self.effects.events.push((String::new(), EventKind::SystemAlert, alert));
         }
-        (item, said.usage)
+        (item, reported.usage)
     }
 
     fn charge(&mut self, item: Item, usage: Usage, at: Millis, unproxied: bool) {
         let cost =
             Cost { tokens: usage.tokens(), micro_usd: if item.subscription { 0 } else { usage.micro_usd } };
         for budget in &mut self.budgets {
-            let grant = self.meter.grants.iter_mut().find(|grant| budget.gave(grant));
-            // The age is by the host's clock. Usage from before a grant was reported with the request for that grant.
+            let grant = self.meter.grants.iter_mut().find(|grant| budget.issued(grant));
+            // Skip usage from an earlier period, unless the meter has a grant in this one. The host reported all earlier usage when it
+            // asked for that grant, so the rest belongs to this period, whatever the host's clock says.
             if at < budget.window.since && grant.is_none() {
                 continue;
             }
@@ -212,11 +228,12 @@ impl Settlement<'_> {
         line.usage = line.usage.plus(usage);
     }
 
-    /// S10: takes the grants back, and issues new ones from every budget or from none.
+    /// Takes the grants back, and issues new ones from every budget or from none (rule S10).
     fn grant(&mut self, ask: Ask) {
         let returned = std::mem::take(&mut self.meter.grants);
-        let held =
-            |budget: &Budget| returned.iter().find(|grant| budget.gave(grant)).map_or(0, |grant| grant.left);
+        let held = |budget: &Budget| {
+            returned.iter().find(|grant| budget.issued(grant)).map_or(0, |grant| grant.left)
+        };
         for budget in &mut self.budgets {
             budget.granted = budget.granted.saturating_sub(held(budget));
         }
@@ -225,7 +242,7 @@ impl Settlement<'_> {
             let (running, next) = (budget.unit.of(ask.running), budget.unit.of(ask.next));
             let left = if is_covered && next > 0 {
                 let needed = running.saturating_add(next);
-                needed + (budget.free() - needed).saturating_sub(budget.awaited()) / SHARE
+                needed + (budget.free() - needed).saturating_sub(budget.awaited()) / GRANT_DIVISOR
             } else {
                 running.min(held(budget))
             };
@@ -239,7 +256,7 @@ impl Settlement<'_> {
         }
     }
 
-    /// Notes why not.
+    /// Whether every budget covers the request. If not, this records the reason in the meter.
     fn covers(&mut self, ask: Ask) -> bool {
         let (mut covers, mut spent, mut taken) = (true, None, None);
         for budget in self.budgets.iter_mut().filter(|budget| budget.action != Action::Warn) {
@@ -267,36 +284,36 @@ impl Settlement<'_> {
 }
 
 impl Effects {
-    fn warn(&mut self, budget: &mut Budget, short: bool) {
-        for (kind, reason) in budget.warnings(short) {
+    fn warn(&mut self, budget: &mut Budget, request_refused: bool) {
+        for (kind, reason) in budget.warnings(request_refused) {
             self.events.push((budget.scope.clone(), kind, reason));
         }
     }
 }
 
 /// Converts the limit to cluster time. A response that was in flight when another host was told to wait does not end the wait.
-fn limit(state: &State, now: Millis, said: &Limit) -> Limit {
-    let (account, model) = (name(&said.account), name(&said.model));
+fn limit(state: &State, now: Millis, reported: &Limit) -> Limit {
+    let (account, model) = (sanitize_name(&reported.account), sanitize_name(&reported.model));
     let at = |from_now: Millis| if from_now.0 == 0 { from_now } else { now.plus(from_now.0) };
     let recent = now.minus(SHARED_WAIT_MS)..=now;
     let before =
         limits(state, Some(&account)).find(|limit| limit.model == model && recent.contains(&limit.seen_at));
-    let window = |said: &LimitWindow| LimitWindow {
-        name: name(&said.name),
-        percent_left: said.percent_left.min(100),
-        resets_at: at(said.resets_at),
+    let window = |reported: &LimitWindow| LimitWindow {
+        name: sanitize_name(&reported.name),
+        percent_left: reported.percent_left.min(100),
+        resets_at: at(reported.resets_at),
     };
-    let until = at(said.until).max(before.map(|before| before.until).unwrap_or_default());
+    let until = at(reported.until).max(before.map(|before| before.until).unwrap_or_default());
     Limit {
         account,
         model,
         until,
-        windows: said.windows.iter().take(LIMITS_MAX).map(window).collect(),
+        windows: reported.windows.iter().take(LIMITS_MAX).map(window).collect(),
         seen_at: now,
     }
 }
 
 /// Sanitizes a name for use in a key, whatever a host or a provider sends.
-fn name(text: &str) -> String {
+fn sanitize_name(text: &str) -> String {
     text[..text.floor_char_boundary(NAME_BYTES_MAX)].replace(char::is_control, " ")
 }

@@ -1,3 +1,7 @@
+//! Tests of usage reports, budgets and grants. `Lab` is an in-memory cluster. A grant is a part of a budget that a host may spend without
+//! asking again. A meter is the row with the usage and grants of one epoch (one start) of a session. A ledger is a host's running total of
+//! one runner's usage.
+
 use proptest::prelude::*;
 
 use super::*;
@@ -9,12 +13,12 @@ use crate::{Code, EventKind, Rejected, SessionSpec, Want, session};
 
 const HOUR: u64 = 3_600_000;
 
-struct Farm {
+struct Fixture {
     lab: Lab,
     host: HostId,
 }
 
-impl Farm {
+impl Fixture {
     fn new() -> Self {
         let mut lab = Lab::new();
         lab.create_project("web", 50).unwrap();
@@ -62,7 +66,7 @@ impl Farm {
         self.lab.user(Command::SetBudget(set)).unwrap();
     }
 
-    fn tell(&mut self, report: &UsageReport) -> Meter {
+    fn report_usage(&mut self, report: &UsageReport) -> Meter {
         let command = Command::ChargeUsage(ChargeUsage { host: self.host, reports: vec![report.clone()] });
         self.lab.as_host(self.host, command).unwrap();
         meter(&self.lab.state, report.session, report.epoch).unwrap().clone()
@@ -83,7 +87,7 @@ fn spent(report: &UsageReport, ledger: &str, input: u64) -> UsageReport {
     UsageReport { totals: vec![Total { reading, age_ms: 0 }], ..report.clone() }
 }
 
-fn asking(report: &UsageReport, revision: u64, tokens: u64) -> UsageReport {
+fn with_grant_request(report: &UsageReport, revision: u64, tokens: u64) -> UsageReport {
     UsageReport {
         ask: Some(Ask { revision, next: Cost { tokens, micro_usd: 0 }, ..Ask::default() }),
         ..report.clone()
@@ -92,111 +96,124 @@ fn asking(report: &UsageReport, revision: u64, tokens: u64) -> UsageReport {
 
 #[test]
 fn s9_a_total_is_charged_once_in_any_order_and_a_new_ledger_is_not_free() {
-    let mut farm = Farm::new();
-    let one = farm.session().unwrap();
+    let mut fixture = Fixture::new();
+    let one = fixture.session().unwrap();
     for (ledger, total) in [("a", 10), ("a", 30), ("a", 10), ("b", 5), ("a", 30)] {
-        farm.tell(&spent(&one, ledger, total));
+        fixture.report_usage(&spent(&one, ledger, total));
     }
-    assert_eq!(farm.billed(), 35);
-    let stranger = farm.lab.host("b", 1);
-    let is_news = |host, total| spent(&one, "a", total).is_news(&farm.lab.state, farm.lab.state.now(), host);
-    assert_eq!([is_news(farm.host, 30), is_news(farm.host, 31), is_news(stranger, 31)], [false, true, false]);
+    assert_eq!(fixture.billed(), 35);
+    let other_host = fixture.lab.host("b", 1);
+    let is_news =
+        |host, total| spent(&one, "a", total).is_news(&fixture.lab.state, fixture.lab.state.now(), host);
+    assert_eq!(
+        [is_news(fixture.host, 30), is_news(fixture.host, 31), is_news(other_host, 31)],
+        [false, true, false]
+    );
 
-    let mut forgotten = spent(&farm.session().unwrap(), "a", 7);
+    let mut forgotten = spent(&fixture.session().unwrap(), "a", 7);
     forgotten.totals[0].age_ms = REPLAY_MS;
-    farm.tell(&forgotten);
-    farm.tell(&forgotten);
+    fixture.report_usage(&forgotten);
+    fixture.report_usage(&forgotten);
     let trim = TrimSpending { charges_kept: 0 };
-    assert!(trim.is_due(&farm.lab.state));
-    farm.lab.system(Command::TrimSpending(trim)).unwrap();
-    assert_eq!((farm.billed(), trim.is_due(&farm.lab.state)), (35, false));
-    assert_eq!(Vec::from_iter(farm.lab.state.billed_tokens()), [("web", 35)]);
-    assert_eq!([0..1, 1..u64::MAX].map(|days| Bill::of(&farm.lab.state, days).charges().count()), [1, 0]);
+    assert!(trim.is_due(&fixture.lab.state));
+    fixture.lab.system(Command::TrimSpending(trim)).unwrap();
+    assert_eq!((fixture.billed(), trim.is_due(&fixture.lab.state)), (35, false));
+    assert_eq!(Vec::from_iter(fixture.lab.state.billed_tokens()), [("web", 35)]);
+    assert_eq!([0..1, 1..u64::MAX].map(|days| Bill::of(&fixture.lab.state, days).charges().count()), [1, 0]);
 }
 
 #[test]
 fn every_scope_has_to_cover_a_request_and_each_warning_comes_once() {
-    let mut farm = Farm::new();
-    let one = farm.session().unwrap();
+    let mut fixture = Fixture::new();
+    let one = fixture.session().unwrap();
     let all = scopes("web", &crate::lab::admin(), one.session);
     for short in &all {
         for scope in &all {
-            farm.set(scope, Unit::Tokens, if scope == short { 99 } else { 1000 }, Action::Park);
+            fixture.set(scope, Unit::Tokens, if scope == short { 99 } else { 1000 }, Action::Park);
         }
-        let meter = farm.tell(&asking(&one, 0, 100));
+        let meter = fixture.report_usage(&with_grant_request(&one, 0, 100));
         assert!(meter.grants.is_empty() && meter.refusal.contains(short) && !meter.stop, "{meter:?}");
-        assert!(!asking(&one, 0, 100).is_news(&farm.lab.state, farm.lab.state.now(), farm.host));
+        assert!(!with_grant_request(&one, 0, 100).is_news(
+            &fixture.lab.state,
+            fixture.lab.state.now(),
+            fixture.host
+        ));
     }
     let warnings = [749, 750, 899, 900, 999].map(|total| {
-        farm.tell(&spent(&one, "a", total));
-        farm.lab.events_of(EventKind::BudgetWarned)
+        fixture.report_usage(&spent(&one, "a", total));
+        fixture.lab.events_of(EventKind::BudgetWarned)
     });
     assert_eq!(warnings, [0, 3, 3, 6, 6]);
 }
 
 #[test]
-fn an_idle_grant_is_recalled_for_one_who_waits_and_a_lowered_budget_voids_it() {
-    let mut farm = Farm::new();
-    let (idle, busy) = (farm.session().unwrap(), farm.session().unwrap());
-    farm.set(GLOBAL, Unit::Tokens, 1000, Action::Stop);
-    assert!(!farm.tell(&asking(&idle, 0, 600)).allowances(&farm.lab.state)[0].recalled);
-    let waits = farm.tell(&asking(&busy, 0, 600));
+fn an_idle_grant_is_recalled_for_a_waiting_session_and_voided_by_a_lower_budget() {
+    let mut fixture = Fixture::new();
+    let (idle, busy) = (fixture.session().unwrap(), fixture.session().unwrap());
+    fixture.set(GLOBAL, Unit::Tokens, 1000, Action::Stop);
+    assert!(
+        !fixture.report_usage(&with_grant_request(&idle, 0, 600)).allowances(&fixture.lab.state)[0].recalled
+    );
+    let waits = fixture.report_usage(&with_grant_request(&busy, 0, 600));
     assert!(waits.refusal.contains("other sessions") && !waits.stop);
-    assert!(farm.tell(&idle).allowances(&farm.lab.state)[0].recalled);
-    farm.tell(&asking(&idle, 1, 0));
-    assert_eq!(farm.tell(&asking(&busy, 0, 600)).allowances(&farm.lab.state)[0].left, 600);
-    farm.set(GLOBAL, Unit::Tokens, 0, Action::Stop);
-    assert_eq!(farm.tell(&busy).allowances(&farm.lab.state)[0].left, 0);
-    assert!(farm.tell(&asking(&busy, 1, 1)).stop);
-    assert_eq!(farm.session().unwrap_err().code, Code::BudgetExhausted);
+    assert!(fixture.report_usage(&idle).allowances(&fixture.lab.state)[0].recalled);
+    fixture.report_usage(&with_grant_request(&idle, 1, 0));
+    assert_eq!(
+        fixture.report_usage(&with_grant_request(&busy, 0, 600)).allowances(&fixture.lab.state)[0].left,
+        600
+    );
+    fixture.set(GLOBAL, Unit::Tokens, 0, Action::Stop);
+    assert_eq!(fixture.report_usage(&busy).allowances(&fixture.lab.state)[0].left, 0);
+    assert!(fixture.report_usage(&with_grant_request(&busy, 1, 1)).stop);
+    assert_eq!(fixture.session().unwrap_err().code, Code::BudgetExhausted);
 }
 
 #[test]
 fn s10_a_grant_and_what_was_spent_of_it_stay_in_their_window() {
-    let mut farm = Farm::new();
-    let one = farm.session().unwrap();
-    farm.set(GLOBAL, Unit::Tokens, 1000, Action::Park);
-    farm.tell(&asking(&one, 0, 600));
-    let since = farm.budget().window.until;
+    let mut fixture = Fixture::new();
+    let one = fixture.session().unwrap();
+    fixture.set(GLOBAL, Unit::Tokens, 1000, Action::Park);
+    fixture.report_usage(&with_grant_request(&one, 0, 600));
+    let since = fixture.budget().window.until;
     let window = Window { since, until: since.plus(HOUR) };
     let renew =
         Command::RenewBudgets(RenewBudgets { period: Period::Hourly, time_zone: "UTC".into(), window });
-    farm.lab.system(renew.clone()).unwrap();
-    assert_ne!(farm.budget().window, window, "too early");
-    farm.lab.pass(HOUR);
-    farm.lab.system(renew.clone()).unwrap();
+    fixture.lab.system(renew.clone()).unwrap();
+    assert_ne!(fixture.budget().window, window, "too early");
+    fixture.lab.pass(HOUR);
+    fixture.lab.system(renew.clone()).unwrap();
     let mut late = spent(&one, "a", 100);
     late.totals[0].age_ms = HOUR / 2;
-    assert_eq!(farm.tell(&late).allowances(&farm.lab.state)[0].left, 0);
-    farm.tell(&spent(&one, "a", 130));
-    farm.lab.system(renew).unwrap();
-    assert_eq!((farm.budget().spent, farm.budget().granted, farm.billed()), (30, 0, 130));
+    assert_eq!(fixture.report_usage(&late).allowances(&fixture.lab.state)[0].left, 0);
+    fixture.report_usage(&spent(&one, "a", 130));
+    fixture.lab.system(renew).unwrap();
+    assert_eq!((fixture.budget().spent, fixture.budget().granted, fixture.billed()), (30, 0, 130));
 }
 
 #[test]
 fn s10_what_is_spent_of_a_grant_counts_whatever_the_hosts_clock_says() {
-    let mut farm = Farm::new();
-    let one = farm.session().unwrap();
-    farm.set(GLOBAL, Unit::Tokens, 1000, Action::Park);
-    farm.tell(&asking(&one, 0, 600));
+    let mut fixture = Fixture::new();
+    let one = fixture.session().unwrap();
+    fixture.set(GLOBAL, Unit::Tokens, 1000, Action::Park);
+    fixture.report_usage(&with_grant_request(&one, 0, 600));
     let mut set_ahead = spent(&one, "a", 600);
     set_ahead.totals[0].age_ms = 2 * HOUR;
-    assert_eq!(farm.tell(&set_ahead).allowances(&farm.lab.state)[0].left, 25);
-    assert_eq!(farm.budget().spent, 600);
+    assert_eq!(fixture.report_usage(&set_ahead).allowances(&fixture.lab.state)[0].left, 25);
+    assert_eq!(fixture.budget().spent, 600);
 }
 
 #[test]
 fn a_subscription_counts_in_no_dollar_budget_and_a_runner_without_proxy_is_stopped() {
-    let mut farm = Farm::new();
-    let one = UsageReport { unproxied: true, ..farm.session().unwrap() };
-    farm.set(GLOBAL, Unit::MicroUsd, 10, Action::Park);
+    let mut fixture = Fixture::new();
+    let one = UsageReport { unproxied: true, ..fixture.session().unwrap() };
+    fixture.set(GLOBAL, Unit::MicroUsd, 10, Action::Park);
     let mut covered = spent(&one, "a", 50);
     covered.totals[0].reading.item.subscription = true;
     for (report, dollars, want) in
         [(covered, 0, Want::Run), (spent(&one, "a", 10), 10, Want::Stop { force: false })]
     {
-        let runner = farm.tell(&report).runner.unwrap();
-        assert_eq!((farm.budget().spent, farm.lab.state.runner(runner).unwrap().want), (dollars, want));
+        let runner = fixture.report_usage(&report).runner.unwrap();
+        assert_eq!((fixture.budget().spent, fixture.lab.state.runner(runner).unwrap().want), (dollars, want));
     }
 }
 
@@ -206,23 +223,23 @@ proptest! {
     /// Hosts spend what they think they have, and any earlier report may arrive again.
     #[test]
     fn s10_hosts_never_hold_more_than_the_budget(steps in prop::collection::vec((0..4_usize, 0..4, 0..300_u64), 80)) {
-        let mut farm = Farm::new();
-        farm.set(GLOBAL, Unit::Tokens, 2000, Action::Park);
-        let mut hosts = [(); 4].map(|()| (farm.session().unwrap(), 0, 0, 0));
+        let mut fixture = Fixture::new();
+        fixture.set(GLOBAL, Unit::Tokens, 2000, Action::Park);
+        let mut hosts = [(); 4].map(|()| (fixture.session().unwrap(), 0, 0, 0));
         let mut sent: Vec<UsageReport> = Vec::new();
         for (who, what, n) in steps {
             let (report, revision, total, ceiling) = &mut hosts[who];
             match what {
                 0 => *total = u64::min(*total + n, *ceiling),
-                1 if !sent.is_empty() => drop(farm.tell(&sent[n as usize % sent.len()])),
+                1 if !sent.is_empty() => drop(fixture.report_usage(&sent[n as usize % sent.len()])),
                 _ => {
-                    sent.push(asking(&spent(report, "a", *total), *revision, n));
-                    let meter = farm.tell(sent.last().unwrap());
-                    (*revision, *ceiling) = (meter.revision, *total + meter.allowances(&farm.lab.state)[0].left);
+                    sent.push(with_grant_request(&spent(report, "a", *total), *revision, n));
+                    let meter = fixture.report_usage(sent.last().unwrap());
+                    (*revision, *ceiling) = (meter.revision, *total + meter.allowances(&fixture.lab.state)[0].left);
                 }
             }
-            let (believed, budget) = (hosts.iter().map(|host| host.3).sum::<u64>(), farm.budget());
-            let granted = meters(&farm.lab.state, None).flat_map(|meter| &meter.grants).map(|grant| grant.left);
+            let (believed, budget) = (hosts.iter().map(|host| host.3).sum::<u64>(), fixture.budget());
+            let granted = meters(&fixture.lab.state, None).flat_map(|meter| &meter.grants).map(|grant| grant.left);
             prop_assert_eq!(granted.sum::<u64>(), budget.granted);
             prop_assert!((believed..=2000).contains(&(budget.spent + budget.granted)), "{believed} {budget:?}");
         }

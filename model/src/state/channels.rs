@@ -1,11 +1,12 @@
-//! Notification channels.
+//! Read access to the notification channels in the state. A channel is one person's way of being notified, such as a webhook or an e-mail
+//! address.
 
 use super::State;
 use crate::channel::ChannelRecord;
 use crate::id::UserName;
 
 impl State {
-    /// By id.
+    /// All channels, ordered by id.
     pub fn channels(&self) -> impl ExactSizeIterator<Item = &ChannelRecord> {
         self.channels.values().map(|row| &**row)
     }

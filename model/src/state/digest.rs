@@ -1,5 +1,6 @@
-//! The set hash of P24: the sum of the rows' SHA-256, modulo 2^256. Order does not matter, adding and subtracting undo each other, and a
-//! one-bit change in a row changes the whole sum.
+//! The digest: a hash over all rows, by which nodes check that their states are equal (rule P24 in docs/protocol.md). It is the sum of the
+//! rows' SHA-256 hashes modulo 2^256. So the order of rows does not matter, and a changed row is handled by subtracting its old hash and
+//! adding the new one.
 
 use std::collections::BTreeMap;
 
@@ -19,10 +20,10 @@ impl Digest {
 
     fn add_words(&mut self, words: HashWords) {
         let mut carry = false;
-        for (level, word) in self.0.iter_mut().zip(words) {
-            let (sum, over) = level.overflowing_add(word);
+        for (limb, word) in self.0.iter_mut().zip(words) {
+            let (sum, over) = limb.overflowing_add(word);
             let (sum, over_again) = sum.overflowing_add(u64::from(carry));
-            *level = sum;
+            *limb = sum;
             carry = over || over_again;
         }
     }
@@ -33,67 +34,66 @@ impl Digest {
 
     fn subtract_words(&mut self, words: HashWords) {
         let mut borrow = false;
-        for (level, word) in self.0.iter_mut().zip(words) {
-            let (difference, under) = level.overflowing_sub(word);
+        for (limb, word) in self.0.iter_mut().zip(words) {
+            let (difference, under) = limb.overflowing_sub(word);
             let (difference, under_again) = difference.overflowing_sub(u64::from(borrow));
-            *level = difference;
+            *limb = difference;
             borrow = under || under_again;
         }
     }
 
     pub(super) fn value(self) -> [u8; 32] {
         let mut value = [0; 32];
-        for (bytes, level) in value.chunks_exact_mut(8).zip(self.0) {
-            bytes.copy_from_slice(&level.to_le_bytes());
+        for (bytes, limb) in value.chunks_exact_mut(8).zip(self.0) {
+            bytes.copy_from_slice(&limb.to_le_bytes());
         }
         value
     }
 }
 
-/// The digest, and the changed rows that it does not reflect yet. A row that many entries of a batch change is hashed once for all of
-/// them.
+/// A digest that defers hashing changed rows, so that a row that many entries change is hashed once for all of them.
 #[derive(Debug, Clone, Default)]
 pub(super) struct LazyDigest {
     digest: Digest,
-    /// Each row as it is contained in `digest`.
-    behind: BTreeMap<RowKey, Row>,
-    /// Cached hashes of rows that have changed before, and so will again: they can be subtracted without rehashing. Most rows never
-    /// change, and are not cached.
-    added: BTreeMap<RowKey, HashWords>,
+    /// For each changed row, the old content that `digest` still includes.
+    outdated: BTreeMap<RowKey, Row>,
+    /// The hashes of rows that have changed before and are likely to change again, so that they can be subtracted without hashing again.
+    /// Most rows never change, and are not cached.
+    cached_hashes: BTreeMap<RowKey, HashWords>,
 }
 
 impl LazyDigest {
-    pub(super) fn enter(&mut self, row: &Row) {
+    pub(super) fn add_row(&mut self, row: &Row) {
         self.digest.add(row);
     }
 
-    pub(super) fn leave(&mut self, row: &Row) {
+    pub(super) fn subtract_row(&mut self, row: &Row) {
         self.digest.subtract(row);
     }
 
-    /// A row has changed from `before` to what it is now.
+    /// Records that a row has changed from `before` to `now`.
     pub(super) fn changed(&mut self, key: &RowKey, before: Option<Row>, now: Option<&Row>) {
-        if self.behind.contains_key(key) {
+        if self.outdated.contains_key(key) {
             return;
         }
         match before {
-            Some(before) => drop(self.behind.insert(key.clone(), before)),
-            None => now.into_iter().for_each(|row| self.enter(row)),
+            Some(before) => drop(self.outdated.insert(key.clone(), before)),
+            None => now.into_iter().for_each(|row| self.add_row(row)),
         }
     }
 
     /// Applies all pending changes to the digest; `get` returns a row's current content.
-    pub(super) fn settle(&mut self, get: impl Fn(&RowKey) -> Option<Row>) {
-        for (key, before) in std::mem::take(&mut self.behind) {
+    pub(super) fn flush(&mut self, get: impl Fn(&RowKey) -> Option<Row>) {
+        for (key, before) in std::mem::take(&mut self.outdated) {
             let now = get(&key);
             if now.as_ref() == Some(&before) {
                 continue;
             }
-            self.digest.subtract_words(self.added.remove(&key).unwrap_or_else(|| words(&before)));
+            self.digest.subtract_words(self.cached_hashes.remove(&key).unwrap_or_else(|| words(&before)));
             if let Some(now) = now {
                 let words = words(&now);
                 self.digest.add_words(words);
-                self.added.insert(key, words);
+                self.cached_hashes.insert(key, words);
             }
         }
     }
@@ -101,15 +101,15 @@ impl LazyDigest {
     /// The digest as if all pending changes were applied.
     pub(super) fn value(&self, get: impl Fn(&RowKey) -> Option<Row>) -> [u8; 32] {
         let mut digest = self.digest;
-        for (key, before) in &self.behind {
-            digest.subtract_words(self.added.get(key).copied().unwrap_or_else(|| words(before)));
+        for (key, before) in &self.outdated {
+            digest.subtract_words(self.cached_hashes.get(key).copied().unwrap_or_else(|| words(before)));
             get(key).iter().for_each(|row| digest.add(row));
         }
         digest.value()
     }
 }
 
-/// Derived from the rows, which are compared directly.
+/// Always equal, so that comparing two states compares only their rows; the digest is derived from those.
 impl PartialEq for LazyDigest {
     fn eq(&self, _: &Self) -> bool {
         true
@@ -152,40 +152,40 @@ mod tests {
     }
 
     #[test]
-    fn a_row_that_changes_often_is_followed_as_one_that_changed_once() {
+    fn many_changes_to_a_row_give_the_same_digest_as_one() {
         let key = RowKey::Clock;
-        let mut following = LazyDigest::default();
-        following.changed(&key, None, Some(&row(1)));
+        let mut lazy_digest = LazyDigest::default();
+        lazy_digest.changed(&key, None, Some(&row(1)));
         for now in 2..=5 {
-            following.changed(&key, Some(row(now - 1)), Some(&row(now)));
+            lazy_digest.changed(&key, Some(row(now - 1)), Some(&row(now)));
         }
         let mut expected = Digest::default();
         expected.add(&row(5));
         let get = |_: &RowKey| Some(row(5));
-        assert_eq!(following.value(get), expected.value());
-        following.settle(get);
-        assert!(following.behind.is_empty());
-        assert_eq!(following.value(|_| panic!("nothing is behind")), expected.value());
+        assert_eq!(lazy_digest.value(get), expected.value());
+        lazy_digest.flush(get);
+        assert!(lazy_digest.outdated.is_empty());
+        assert_eq!(lazy_digest.value(|_| panic!("nothing is behind")), expected.value());
         // Now the row's hash is cached.
-        following.changed(&key, Some(row(5)), Some(&row(6)));
-        following.changed(&key, Some(row(6)), Some(&row(5)));
-        assert_eq!(following.value(get), expected.value());
-        following.settle(get);
-        assert_eq!(following.value(get), expected.value());
+        lazy_digest.changed(&key, Some(row(5)), Some(&row(6)));
+        lazy_digest.changed(&key, Some(row(6)), Some(&row(5)));
+        assert_eq!(lazy_digest.value(get), expected.value());
+        lazy_digest.flush(get);
+        assert_eq!(lazy_digest.value(get), expected.value());
         for now in [7, 5] {
-            following.changed(&key, Some(row(12 - now)), Some(&row(now)));
-            following.settle(|_| Some(row(now)));
+            lazy_digest.changed(&key, Some(row(12 - now)), Some(&row(now)));
+            lazy_digest.flush(|_| Some(row(now)));
         }
-        assert_eq!(following.value(get), expected.value());
-        // Gone, and back as it was.
-        following.changed(&key, Some(row(5)), None);
-        assert_eq!(following.value(|_| None), Digest::default().value());
-        following.changed(&key, None, Some(&row(5)));
-        assert_eq!(following.value(get), expected.value());
+        assert_eq!(lazy_digest.value(get), expected.value());
+        // The row is removed, and then added again unchanged.
+        lazy_digest.changed(&key, Some(row(5)), None);
+        assert_eq!(lazy_digest.value(|_| None), Digest::default().value());
+        lazy_digest.changed(&key, None, Some(&row(5)));
+        assert_eq!(lazy_digest.value(get), expected.value());
     }
 
     #[test]
-    fn carries_reach_the_last_lane() {
+    fn a_carry_propagates_to_the_last_word() {
         let mut digest = Digest([u64::MAX; 4]);
         digest.add(&row(1));
         digest.subtract(&row(1));

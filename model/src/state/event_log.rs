@@ -1,14 +1,15 @@
-//! The state's view of the event log: only its segments. The events themselves are kept by the store.
+//! What the state knows of the event log. It has only a row for each segment, a run of consecutive events; the `raft` crate stores the
+//! events themselves.
 
 use super::State;
 use crate::event::SegmentRecord;
 use crate::history::HistoryRecord;
 
-/// What the event log holds (P26).
+/// The size of the event log (rule P26 in docs/protocol.md).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct EventTotals {
     pub count: u64,
-    /// Canonical bytes.
+    /// The size of the events in their serialised form.
     pub bytes: u64,
 }
 
@@ -18,7 +19,7 @@ impl State {
         self.segments.values()
     }
 
-    /// How far the event log has been exported to Postgres or RabbitMQ; none when it is not exported (P26).
+    /// How far the event log has been exported to Postgres or RabbitMQ; none when it is not exported (rule P26).
     #[must_use]
     pub fn history(&self) -> Option<&HistoryRecord> {
         self.history.as_deref()
@@ -38,8 +39,8 @@ impl State {
 
     /// The next segment to trim automatically. Events stay until they are exported, and the last exported one stays too, since it proves
     /// to a resuming exporter that nothing is missing.
-    pub(crate) fn next_to_cut(&self) -> Option<SegmentRecord> {
-        let is_there = |segment: &SegmentRecord| self.history().is_none_or(|h| segment.last < h.upto);
-        self.oldest_full_segment().filter(is_there)
+    pub(crate) fn next_segment_to_trim(&self) -> Option<SegmentRecord> {
+        let is_exported = |segment: &SegmentRecord| self.history().is_none_or(|h| segment.last < h.upto);
+        self.oldest_full_segment().filter(is_exported)
     }
 }

@@ -1,4 +1,6 @@
-//! The table of questions with its two orders, and reads of questions and policies.
+//! The table of questions, with an index of the unclosed ones by runner and of the closed ones by time, and read access to questions and
+//! policies. A question is an agent program's request for a permission, a choice or the approval of a plan. A policy is a rule that answers
+//! such requests automatically.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -43,7 +45,7 @@ impl State {
         self.questions.rows.get(id).map(Arc::as_ref)
     }
 
-    /// By id, closed ones included.
+    /// All questions ordered by id, including closed ones.
     pub fn questions(&self) -> impl Iterator<Item = &QuestionRecord> {
         self.questions.rows.values().map(Arc::as_ref)
     }
@@ -64,13 +66,13 @@ impl State {
         self.questions.pending.len()
     }
 
-    /// The pending ones of a runner.
+    /// The questions of a runner that are not closed.
     pub fn questions_of(&self, runner: RunnerId) -> impl Iterator<Item = &QuestionRecord> {
         let from = self.questions.pending.range((runner, String::new())..);
         from.take_while(move |(of, _)| *of == runner).filter_map(|(_, id)| self.question(id))
     }
 
-    /// The one that was closed first, if too many are kept.
+    /// The id of the question that was closed first, if more than [`CLOSED_KEPT`] closed ones are stored.
     pub(crate) fn surplus_question(&self) -> Option<&str> {
         let closed = &self.questions.closed;
         closed.first().filter(|_| closed.len() > CLOSED_KEPT).map(|(_, id)| id.as_str())

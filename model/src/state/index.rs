@@ -1,4 +1,9 @@
-//! Indexes derived from rows so that no command scans a table. Rebuilt from rows, never persisted.
+//! The indexes that let commands and the scheduler avoid scanning tables. They are derived from the rows and never persisted. A row change
+//! is handled by removing the old row from the indexes and adding the new one.
+//!
+//! A project may have only so many runners at once; a runner that counts towards that limit is `admitted` and holds a quota place. A slot
+//! is a unit of a host's capacity; a runner takes one by default. An ended runner is settled once it is proven that none of its processes
+//! is left. A parked session has released its host, and resumes later. A host is unlisted from a restore until it has reported its runners.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,11 +32,11 @@ pub(super) struct Index {
     pub(super) loads: BTreeMap<HostId, HostLoad>,
     /// Shared resources held by runners on hosts.
     pub(super) shared: Amounts,
-    /// By the key of a group, the hosts that have runners of it.
+    /// For the key of each placement group, the hosts that have runners of that group.
     pub(super) group_hosts: BTreeMap<u64, BTreeSet<HostId>>,
     pub(super) queue: BTreeSet<(QueuePlace, RunnerId)>,
     pub(super) queued_slots: u64,
-    /// What all placed runners count as in quotas.
+    /// The runners, CPU and memory that all placed runners count as in quotas.
     pub(super) quota_use: [u128; 3],
     /// Queued runners that must not be placed before a given time.
     pub(super) backing_off: BTreeSet<(Millis, RunnerId)>,
@@ -43,14 +48,14 @@ pub(super) struct Index {
     pub(super) ended_settled: BTreeSet<(Millis, RunnerId)>,
     pub(super) counts: [u32; ShownState::ALL.len()],
     pub(super) hosts_by_name: BTreeMap<HostName, HostId>,
-    /// Ready and not cordoned, by free slots.
+    /// The hosts that are ready and not cordoned, ordered by free slots.
     pub(super) placeable: BTreeSet<(u32, HostId)>,
     pub(super) free_slots: u64,
     pub(super) unlisted: BTreeSet<HostId>,
     pub(super) keys_by_identity: BTreeSet<(Actor, SpkiHash)>,
     pub(super) dedup_order: BTreeSet<(Millis, Actor, Uuid)>,
     pub(super) events: EventTotals,
-    /// Bill lines and their tokens, by project; wide integers, so that no sum overflows.
+    /// For each project, the number of its lines in the bill and the sum of their tokens. The sum is a `u128` so that it cannot overflow.
     pub(super) billed: BTreeMap<String, (usize, u128)>,
 }
 
@@ -59,21 +64,21 @@ pub(super) struct Index {
 pub(super) struct ProjectUse {
     pub(super) admitted: u32,
     pub(super) live: BTreeSet<RunnerId>,
-    /// Pending without a quota place.
+    /// The pending runners without a quota place.
     pub(super) waiting: PriorityLevels,
-    /// Pending with one.
+    /// The pending runners with a quota place, which wait for a host.
     pub(super) queued: PriorityLevels,
     /// Slots, milli CPU and bytes of the placed runners; wide integers, so that no sum overflows.
     pub(super) placed: [u128; 3],
-    /// Their countable resources.
+    /// The countable resources, such as GPUs, that the placed runners hold.
     pub(super) named: Amounts,
     /// What the placed runners count as in quotas.
     pub(super) quota_use: [u128; 3],
 }
 
 /// Adds to or removes from a set in a map; empty sets are removed, so that equal rows give equal indexes.
-fn set_in<K: Ord + Clone, V: Ord>(map: &mut BTreeMap<K, BTreeSet<V>>, key: &K, value: V, enter: bool) {
-    if enter {
+fn update_set<K: Ord + Clone, V: Ord>(map: &mut BTreeMap<K, BTreeSet<V>>, key: &K, value: V, adding: bool) {
+    if adding {
         match map.get_mut(key) {
             Some(set) => drop(set.insert(value)),
             None => drop(map.insert(key.clone(), BTreeSet::from([value]))),
@@ -86,14 +91,14 @@ fn set_in<K: Ord + Clone, V: Ord>(map: &mut BTreeMap<K, BTreeSet<V>>, key: &K, v
     }
 }
 
-/// Whether two versions of one host's row have the same position in every index.
-fn is_same_place(one: &HostRecord, other: &HostRecord) -> bool {
+/// Whether two versions of a host's row have the same entries in every index.
+fn has_same_index_entries(one: &HostRecord, other: &HostRecord) -> bool {
     let place = |host: &HostRecord| (host.state, host.cordoned, host.unlisted, host.slots);
     place(one) == place(other) && one.name == other.name
 }
 
 impl Index {
-    pub(super) fn enter_runner(&mut self, runner: &Arc<RunnerRecord>) {
+    pub(super) fn add_runner(&mut self, runner: &Arc<RunnerRecord>) {
         self.runner(runner, true);
         self.counts[runner.shown_state() as usize] += 1;
         if !runner.is_live() {
@@ -110,13 +115,13 @@ impl Index {
                 load.count_named(constraints, true);
                 count(&mut self.shared, &constraints.shared, true);
                 if let Some(group) = &constraints.group {
-                    set_in(&mut self.group_hosts, &group.key, host, true);
+                    update_set(&mut self.group_hosts, &group.key, host, true);
                 }
             }
         }
     }
 
-    pub(super) fn leave_runner(&mut self, runner: &Arc<RunnerRecord>) {
+    pub(super) fn remove_runner(&mut self, runner: &Arc<RunnerRecord>) {
         self.runner(runner, false);
         self.counts[runner.shown_state() as usize] -= 1;
         if !runner.is_live() {
@@ -134,7 +139,7 @@ impl Index {
                 load.count_named(constraints, false);
                 count(&mut self.shared, &constraints.shared, false);
                 if let Some(group) = &constraints.group {
-                    set_in(&mut self.group_hosts, &group.key, host, load.members(group) > 0);
+                    update_set(&mut self.group_hosts, &group.key, host, load.members(group) > 0);
                 }
             }
             if load.runners == 0 {
@@ -144,22 +149,22 @@ impl Index {
     }
 
     /// Updates the sets that contain a runner.
-    fn runner(&mut self, runner: &RunnerRecord, enter: bool) {
+    fn runner(&mut self, runner: &RunnerRecord, adding: bool) {
         if let Some(host) = runner.occupies() {
-            set_in(&mut self.runners_by_host, &host, runner.id, enter);
+            update_set(&mut self.runners_by_host, &host, runner.id, adding);
         }
         if runner.state == RunnerState::Pending && runner.admitted {
             let place = (runner.queued, runner.id);
             let slots = u64::from(runner.spec.slots);
-            if enter {
+            if adding {
                 self.queue.insert(place);
                 self.queued_slots += slots;
             } else {
                 self.queue.remove(&place);
                 self.queued_slots -= slots;
             }
-            self.back_off(runner, enter);
-            if runner.marks.nominated.is_some() && enter {
+            self.back_off(runner, adding);
+            if runner.marks.nominated.is_some() && adding {
                 self.nominated.insert(runner.id);
             } else {
                 self.nominated.remove(&runner.id);
@@ -168,7 +173,7 @@ impl Index {
         if let Some(deadline) =
             runner.marks.deadline.filter(|_| runner.state.is_placed() && runner.want == Want::Run)
         {
-            if enter {
+            if adding {
                 self.deadlines.insert((deadline, runner.id))
             } else {
                 self.deadlines.remove(&(deadline, runner.id))
@@ -176,7 +181,7 @@ impl Index {
         }
         if let (true, true, Some(ended_at)) = (runner.state.is_ended(), runner.settled, runner.ended_at) {
             let place = (ended_at, runner.id);
-            if enter {
+            if adding {
                 self.ended_settled.insert(place)
             } else {
                 self.ended_settled.remove(&place)
@@ -184,33 +189,33 @@ impl Index {
         }
     }
 
-    fn back_off(&mut self, runner: &RunnerRecord, enter: bool) {
+    fn back_off(&mut self, runner: &RunnerRecord, adding: bool) {
         let Some(until) = runner.retry.as_ref().map(|retry| retry.not_before) else { return };
-        if until > Millis(0) && enter {
+        if until > Millis(0) && adding {
             self.backing_off.insert((until, runner.id));
         } else {
             self.backing_off.remove(&(until, runner.id));
         }
     }
 
-    fn project(&mut self, runner: &Arc<RunnerRecord>, enter: bool) {
+    fn project(&mut self, runner: &Arc<RunnerRecord>, adding: bool) {
         if !runner.is_live() {
             return;
         }
         let pending = runner.state == RunnerState::Pending;
-        let takes = if pending { [0; 3] } else { runner.spec.resources() };
+        let reserved = if pending { [0; 3] } else { runner.spec.resources() };
         let named =
             runner.spec.constraints.iter().filter(|_| !pending).flat_map(|constraints| constraints.amounts());
         let counts = if pending { [0; 3] } else { runner.marks.share.counted(&runner.spec) };
         let counted = |sums: [u128; 3]| {
-            std::array::from_fn(|at| if enter { sums[at] + counts[at] } else { sums[at] - counts[at] })
+            std::array::from_fn(|at| if adding { sums[at] + counts[at] } else { sums[at] - counts[at] })
         };
         self.quota_use = counted(self.quota_use);
-        if enter {
+        if adding {
             let uses = self.projects.entry(runner.project.clone()).or_default();
             uses.live.insert(runner.id);
             count(&mut uses.named, named, true);
-            uses.placed = std::array::from_fn(|at| uses.placed[at] + takes[at]);
+            uses.placed = std::array::from_fn(|at| uses.placed[at] + reserved[at]);
             uses.quota_use = counted(uses.quota_use);
             if runner.admitted {
                 uses.admitted += 1;
@@ -223,7 +228,7 @@ impl Index {
         } else if let Some(uses) = self.projects.get_mut(&runner.project) {
             uses.live.remove(&runner.id);
             count(&mut uses.named, named, false);
-            uses.placed = std::array::from_fn(|at| uses.placed[at] - takes[at]);
+            uses.placed = std::array::from_fn(|at| uses.placed[at] - reserved[at]);
             uses.quota_use = counted(uses.quota_use);
             if runner.admitted {
                 uses.admitted -= 1;
@@ -237,16 +242,16 @@ impl Index {
         }
     }
 
-    /// A host's row changes to `now`; most changes leave its index entries unchanged.
-    pub(super) fn move_host(&mut self, before: Option<&HostRecord>, now: &HostRecord) {
-        if before.is_none_or(|before| !is_same_place(before, now)) {
-            self.leave_host(before);
-            self.enter_host(Some(now));
+    /// Updates the indexes when a host's row changes from `before` to `now`. Most changes do not affect them.
+    pub(super) fn update_host(&mut self, before: Option<&HostRecord>, now: &HostRecord) {
+        if before.is_none_or(|before| !has_same_index_entries(before, now)) {
+            self.remove_host(before);
+            self.add_host(Some(now));
         }
     }
 
-    /// Call with the host as it is in the table, after its row or load changed.
-    pub(super) fn enter_host(&mut self, host: Option<&HostRecord>) {
+    /// Adds a host. Call it after the host's row or load has changed.
+    pub(super) fn add_host(&mut self, host: Option<&HostRecord>) {
         let Some(host) = host else { return };
         if host.state == HostState::Removed {
             return;
@@ -262,8 +267,8 @@ impl Index {
         }
     }
 
-    /// Call before the host's row or load changes.
-    pub(super) fn leave_host(&mut self, host: Option<&HostRecord>) {
+    /// Removes a host. Call it before the host's row or load changes.
+    pub(super) fn remove_host(&mut self, host: Option<&HostRecord>) {
         let Some(host) = host else { return };
         if host.state != HostState::Removed {
             self.hosts_by_name.remove(&host.name);
@@ -279,37 +284,37 @@ impl Index {
         host.slots.saturating_sub(self.loads.get(&host.id).map_or(0, |load| load.slots))
     }
 
-    pub(super) fn key(&mut self, key: &KeyRecord, enter: bool) {
+    pub(super) fn key(&mut self, key: &KeyRecord, adding: bool) {
         let place = (key.identity.clone(), key.spki);
-        if enter {
+        if adding {
             self.keys_by_identity.insert(place)
         } else {
             self.keys_by_identity.remove(&place)
         };
     }
 
-    pub(super) fn dedup(&mut self, row: &DedupRecord, enter: bool) {
+    pub(super) fn dedup(&mut self, row: &DedupRecord, adding: bool) {
         let place = (row.ordered_by(), row.actor.clone(), row.request_id);
-        if enter {
+        if adding {
             self.dedup_order.insert(place)
         } else {
             self.dedup_order.remove(&place)
         };
     }
 
-    pub(super) fn spending(&mut self, row: &Spending, enter: bool) {
+    pub(super) fn spending(&mut self, row: &Spending, adding: bool) {
         let Spending::Charge(charge) = row else { return };
         let (lines, tokens) = self.billed.entry(charge.project.clone()).or_default();
         let own = u128::from(charge.usage.tokens());
-        (*lines, *tokens) = if enter { (*lines + 1, *tokens + own) } else { (*lines - 1, *tokens - own) };
+        (*lines, *tokens) = if adding { (*lines + 1, *tokens + own) } else { (*lines - 1, *tokens - own) };
         if *lines == 0 {
             self.billed.remove(&charge.project);
         }
     }
 
-    pub(super) fn segment(&mut self, segment: &SegmentRecord, enter: bool) {
+    pub(super) fn segment(&mut self, segment: &SegmentRecord, adding: bool) {
         let count = u64::from(segment.count);
-        if enter {
+        if adding {
             self.events.count += count;
             self.events.bytes += segment.bytes;
         } else {

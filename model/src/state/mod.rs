@@ -1,4 +1,10 @@
-//! All replicated rows, with the data derived from them. [`State::put`] and [`State::remove`] are the only ways to modify them.
+//! `State` holds all replicated rows and the indexes derived from them. This file has its read methods; [`State::put`] and
+//! [`State::remove`] are the only ways to change it.
+//!
+//! The digest is a hash over all rows, by which nodes check that their states are equal. The incarnation is a number that each recovery (a
+//! restore from a backup, or a forced recovery of a lost quorum) raises. Cluster time is the replicated clock, which follows the leader's
+//! timestamps in the log. A slot is a unit of a host's capacity; a runner takes one by default. The cluster remembers each recent request
+//! id with its reply in a dedup row, so that a retried request takes effect only once.
 
 mod channels;
 mod digest;
@@ -50,7 +56,7 @@ pub struct State {
     tokens: BTreeMap<TokenId, Arc<TokenRecord>>,
     projects: BTreeMap<ProjectName, Arc<ProjectRecord>>,
     runners: BTreeMap<RunnerId, Arc<RunnerRecord>>,
-    /// The request first: nearly all ids differ, so their actors are hardly ever compared.
+    /// Keyed by request id first: nearly all ids differ, so the actors rarely need comparing.
     dedup: BTreeMap<(Uuid, Actor), Arc<DedupRecord>>,
     segments: BTreeMap<EventId, SegmentRecord>,
     history: Option<Arc<HistoryRecord>>,
@@ -62,11 +68,11 @@ pub struct State {
     policies: BTreeMap<String, Arc<crate::inbox::PolicyRecord>>,
     channels: BTreeMap<String, Arc<ChannelRecord>>,
     index: Index,
-    following: LazyDigest,
+    lazy_digest: LazyDigest,
 }
 
 impl State {
-    /// Nothing yet, before the first entry.
+    /// The empty state, before the first entry.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -80,8 +86,8 @@ impl State {
             if let Row::Runner(runner) = &mut row {
                 state.share_with_launch(runner);
             }
-            state.following.enter(&row);
-            state.put(row).iter().for_each(|old| state.following.leave(old));
+            state.lazy_digest.add_row(&row);
+            state.put(row).iter().for_each(|old| state.lazy_digest.subtract_row(old));
         }
         state
     }
@@ -109,20 +115,21 @@ impl State {
             .chain(self.channels.values().map(|row| Row::Channel(row.clone())))
     }
 
-    /// P24: a set hash over all rows, kept up to date with every entry. Equal states have equal digests.
+    /// The digest of all rows (rule P24 in docs/protocol.md). Equal states have equal digests.
     #[must_use]
     pub fn digest(&self) -> [u8; 32] {
-        self.following.value(|key| self.get(key))
+        self.lazy_digest.value(|key| self.get(key))
     }
 
     /// Brings the digest up to date, which makes [`Self::digest`] cheap: call it after every batch of entries.
+    // RENAME: flush_digest
     pub fn settle_digest(&mut self) {
-        let mut following = std::mem::take(&mut self.following);
-        following.settle(|key| self.get(key));
-        self.following = following;
+        let mut lazy_digest = std::mem::take(&mut self.lazy_digest);
+        lazy_digest.flush(|key| self.get(key));
+        self.lazy_digest = lazy_digest;
     }
 
-    /// The digest recomputed from the rows, for the scrub.
+    /// The digest computed afresh from all rows, to check the incrementally updated one.
     #[must_use]
     pub fn recomputed_digest(&self) -> [u8; 32] {
         Self::digest_of(self.rows())
@@ -138,19 +145,19 @@ impl State {
         digest.value()
     }
 
-    /// What was fixed at init; none before it.
+    /// The cluster's own row, or `None` before the cluster is created.
     #[must_use]
     pub fn cluster(&self) -> Option<&ClusterRecord> {
         self.cluster.as_deref()
     }
 
-    /// P22: whether every member applies the features of this cluster version.
+    /// Whether the cluster version is at least `since`, so that every node supports that version's features (rule P22).
     #[must_use]
     pub fn is_at(&self, since: u32) -> bool {
         self.cluster.as_ref().is_some_and(|cluster| cluster.version >= since)
     }
 
-    /// P1: the number of the current incarnation; 0 before init.
+    /// The number of the current incarnation; 0 before init (rule P1).
     #[must_use]
     pub fn incarnation(&self) -> u64 {
         self.cluster.as_ref().map_or(0, |cluster| cluster.incarnation.n)
@@ -162,7 +169,7 @@ impl State {
         self.clock.unwrap_or_default()
     }
 
-    /// State time (P4).
+    /// Cluster time (rule P4).
     #[must_use]
     pub fn now(&self) -> Millis {
         self.clock().now
@@ -225,18 +232,18 @@ impl State {
         self.index.free_slots
     }
 
-    /// Slots that the queue asks for.
+    /// The slots that all runners in [`Self::queue`] need together.
     #[must_use]
     pub const fn queued_slots(&self) -> u64 {
         self.index.queued_slots
     }
 
-    /// Hosts that have not listed their runners since the incarnation was raised (P30).
+    /// The hosts that have not sent the list of their runners since the last recovery (rule P30).
     pub fn unlisted_hosts(&self) -> impl ExactSizeIterator<Item = HostId> + '_ {
         self.index.unlisted.iter().copied()
     }
 
-    /// Hosts that are not removed.
+    /// The number of hosts that are not removed.
     #[must_use]
     pub fn hosts_present(&self) -> usize {
         self.index.hosts_by_name.len()
@@ -287,13 +294,13 @@ impl State {
         self.projects.get(name).map(Arc::as_ref)
     }
 
-    /// Runners of a project that count against its quota.
+    /// The number of a project's runners that count against its quota.
     #[must_use]
     pub fn admitted(&self, project: &ProjectName) -> u32 {
         self.index.projects.get(project).map_or(0, |project| project.admitted)
     }
 
-    /// Runners of a project that are not ended, those that wait for quota included.
+    /// The number of a project's runners that have not ended, including those that wait for quota.
     #[must_use]
     pub fn live(&self, project: &ProjectName) -> usize {
         self.index.projects.get(project).map_or(0, |project| project.live.len())
@@ -309,7 +316,7 @@ impl State {
         self.runners.range(first..).map(|(_, runner)| runner.as_ref())
     }
 
-    /// Runners that are not ended.
+    /// The number of runners that have not ended.
     #[must_use]
     pub fn live_runners(&self) -> usize {
         self.runners.len() - self.index.ended
@@ -329,7 +336,7 @@ impl State {
         self.runners_of_from(project, RunnerId::from_random([0; RunnerId::LENGTH]))
     }
 
-    /// The same from this id on.
+    /// Like [`Self::runners_of`], beginning at the id `first`.
     pub fn runners_of_from<'a>(
         &'a self,
         project: &ProjectName,
@@ -340,18 +347,18 @@ impl State {
         ids.filter_map(|id| self.runners.get(id).map(Arc::as_ref))
     }
 
-    /// Runners that use a host's capacity: placed there, or closed without proof that their tree is gone.
+    /// The runners that use a host's capacity: they are placed there, or have ended there without proof that their processes are gone.
     pub fn runners_on(&self, host: HostId) -> impl Iterator<Item = &RunnerRecord> {
         let ids = self.index.runners_by_host.get(&host).into_iter().flatten();
         ids.filter_map(|id| self.runners.get(id).map(Arc::as_ref))
     }
 
-    /// Pending runners with a quota place, oldest first.
+    /// The pending runners that their project's quota has admitted and that wait for a host, oldest first.
     pub fn queue(&self) -> impl ExactSizeIterator<Item = RunnerId> + '_ {
         self.index.queue.iter().map(|(_, id)| *id)
     }
 
-    /// Queued runners whose back-off is not over at state time `now`, with its end, earliest first.
+    /// Queued runners whose back-off is not over at cluster time `now`, with its end, earliest first.
     pub fn backing_off(&self, now: Millis) -> impl Iterator<Item = (Millis, RunnerId)> + '_ {
         let later =
             self.index.backing_off.range((now.plus(1), RunnerId::from_random([0; RunnerId::LENGTH]))..);
@@ -370,7 +377,7 @@ impl State {
         self.index.counts[state as usize]
     }
 
-    /// Sessions by id, including deleted ones until the store has accepted the deletion.
+    /// Sessions by id, including deleted ones whose data the nodes have yet to delete.
     pub fn sessions(&self) -> impl Iterator<Item = &SessionRecord> {
         self.sessions.values().map(Arc::as_ref)
     }
@@ -381,7 +388,7 @@ impl State {
         self.sessions.get(&id).map(Arc::as_ref)
     }
 
-    /// The secrets of one holder, by name.
+    /// The secrets of one person or project, by name.
     pub fn secrets_of(&self, holder: String) -> impl Iterator<Item = &SecretRecord> {
         let from = self.secrets.range((holder.clone(), String::new())..);
         from.map(|(_, secret)| secret.as_ref()).take_while(move |secret| secret.holder == holder)
@@ -391,7 +398,7 @@ impl State {
         self.spending.get(key).map(Arc::as_ref)
     }
 
-    pub(crate) fn spending_below(&self, prefix: String) -> impl Iterator<Item = &Spending> {
+    pub(crate) fn spending_with_prefix(&self, prefix: String) -> impl Iterator<Item = &Spending> {
         let from = self.spending.range(prefix.clone()..);
         from.take_while(move |(key, _)| key.starts_with(&prefix)).map(|(_, row)| row.as_ref())
     }
@@ -401,7 +408,7 @@ impl State {
         self.spending.range(first..).map(|(_, row)| row)
     }
 
-    /// Each project that the bill has, with all its tokens.
+    /// Each project that has spent tokens, with its total.
     pub fn billed_tokens(&self) -> impl Iterator<Item = (&str, u64)> {
         let all = self.index.billed.iter();
         all.map(|(project, (_, tokens))| (project.as_str(), u64::try_from(*tokens).unwrap_or(u64::MAX)))
@@ -413,13 +420,13 @@ impl State {
         self.dedup.get(&(request, actor.clone())).map(Arc::as_ref)
     }
 
-    /// Rows of the dedup window.
+    /// The number of dedup rows.
     #[must_use]
     pub fn dedup_rows(&self) -> usize {
         self.dedup.len()
     }
 
-    /// The row that leaves the dedup window next.
+    /// The oldest dedup row, which is trimmed next.
     #[must_use]
     pub fn oldest_dedup(&self) -> Option<&DedupRecord> {
         let (_, actor, request) = self.index.dedup_order.first()?;

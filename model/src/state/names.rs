@@ -1,5 +1,5 @@
-//! Indexes runners by name and by the requests that touched them. The sets are flat: a separate set for each name would take a fifth of
-//! a waiting runner's memory.
+//! Indexes runners by name, and by the ids of the requests that launched or stopped them. Each index is one set of tuples, because a map
+//! with a set for each name would take a fifth of a waiting runner's memory.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,14 +12,14 @@ use crate::runner::RunnerRecord;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Names {
-    /// Includes whether the runner has ended, so that the live one comes first.
+    /// The `bool` says whether the runner has ended, so that the live runner of a name sorts first.
     by_name: BTreeSet<(RunnerName, bool, RunnerId)>,
-    /// With its place in the launch.
+    /// The `u32` is the runner's index within its launch.
     by_request: BTreeSet<(Uuid, u32, RunnerId)>,
 }
 
 impl Names {
-    /// A runner's row changes; most changes leave its entries here unchanged.
+    /// Updates the indexes when a runner's row changes from `before` to `now`.
     pub(super) fn update(&mut self, before: Option<&RunnerRecord>, now: Option<&RunnerRecord>) {
         let name = |runner: &RunnerRecord| [Some((runner.name.clone(), !runner.is_live(), runner.id))];
         replace(&mut self.by_name, before.map(name), now.map(name));
@@ -44,7 +44,7 @@ fn replace<T: Ord, const N: usize>(
     }
 }
 
-fn lowest() -> RunnerId {
+fn lowest_id() -> RunnerId {
     RunnerId::from_random([0; RunnerId::LENGTH])
 }
 
@@ -54,7 +54,8 @@ impl State {
         &'a self,
         name: &RunnerName,
     ) -> impl Iterator<Item = &'a RunnerRecord> + use<'a> {
-        let (from, name) = (self.index.names.by_name.range((name.clone(), false, lowest())..), name.clone());
+        let (from, name) =
+            (self.index.names.by_name.range((name.clone(), false, lowest_id())..), name.clone());
         from.take_while(move |(other, ..)| *other == name).filter_map(|(.., id)| self.runner(*id))
     }
 
@@ -66,11 +67,12 @@ impl State {
 
     /// Runners launched, stopped or restarted under a request id, in the order of the launch.
     pub fn runners_by_request(&self, request: Uuid) -> impl Iterator<Item = &RunnerRecord> {
-        let from = self.index.names.by_request.range((request, 0, lowest())..);
+        let from = self.index.names.by_request.range((request, 0, lowest_id())..);
         from.take_while(move |(other, ..)| *other == request).filter_map(|(.., id)| self.runner(*id))
     }
 
-    /// The runners of one launch share their spec in memory; restores that for a runner read from disk, which has its own copy.
+    /// Makes a runner that was read from disk share its spec with the other runners of its launch, as they did when they were created. This
+    /// saves memory.
     pub(super) fn share_with_launch(&self, loaded: &mut Arc<RunnerRecord>) {
         let Some(loaded) = Arc::get_mut(loaded) else { return };
         let sibling = loaded.request_id.and_then(|request| self.runners_by_request(request).next());

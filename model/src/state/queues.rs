@@ -1,4 +1,7 @@
-//! Queries for runners that wait: for a host, for quota, or for a time.
+//! Queries for runners that wait for a host, for quota or for a point in time. The scheduler is their main user.
+//!
+//! A project may have only so many runners at once; a runner that counts towards that limit is `admitted` and holds a quota place. A batch
+//! is the runners of one launch that must start together.
 
 use super::State;
 use crate::constraints::{Amounts, Group, NOTHING};
@@ -9,7 +12,8 @@ use crate::schedule::ScheduleRecord;
 use crate::time::Millis;
 
 impl State {
-    /// Projects with runners that wait for a host: the usage of their placed runners, and the waiting ones in order.
+    /// Each project with runners that wait for a host, with what its placed runners reserve (see [`Self::reserved`]) and the waiting
+    /// runners in order.
     pub fn queues(&self) -> impl Iterator<Item = (&ProjectName, [u128; 3], InOrder<'_>)> {
         let waiting = self.index.projects.iter().filter(|(_, uses)| !uses.queued.is_empty());
         waiting.map(|(name, uses)| (name, uses.placed, uses.queued.in_order()))
@@ -32,7 +36,7 @@ impl State {
         &self.index.shared
     }
 
-    /// What the placed runners of a project, or all, count as in quotas, by [`crate::quota::Resource`].
+    /// What the placed runners of a project, or of all projects, count as in quotas, indexed by [`crate::quota::Resource`].
     #[must_use]
     pub fn quota_use(&self, project: Option<&ProjectName>) -> [u128; 3] {
         project.map_or(self.index.quota_use, |project| {
@@ -51,7 +55,8 @@ impl State {
         self.index.projects.get(project).into_iter().flat_map(|uses| uses.waiting.in_order())
     }
 
-    /// The runner that gets the next quota place. A partly admitted batch gets the rest first, or two batches could block each other.
+    /// The runner that gets the next free quota place. A partly admitted batch is completed first, since two such batches could block each
+    /// other.
     pub(crate) fn next_to_admit(&self, project: &ProjectName) -> Option<&RunnerRecord> {
         let uses = self.index.projects.get(project)?;
         let mut heads = uses.waiting.heads();
@@ -71,7 +76,7 @@ impl State {
         levels.flat_map(|levels| levels.batch_of(runner))
     }
 
-    /// Runners of the queue for which sessions were parked.
+    /// The queued runners for which sessions on some host have been preempted.
     pub fn nominated(&self) -> impl Iterator<Item = &RunnerRecord> {
         self.index.nominated.iter().filter_map(|id| self.runner(*id))
     }

@@ -1,4 +1,5 @@
-//! The write side. Rows and indexes are updated together; the digest is updated at commit, once per row.
+//! Inserts and removes rows of the state, and updates the indexes with them. The digest (the hash over all rows) is updated separately when
+//! a transaction commits, once for each changed row.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ impl State {
             Row::Node(row) => self.nodes.insert(row.id, row).map(Row::Node),
             Row::User(row) => self.users.insert(row.name.clone(), row).map(Row::User),
             Row::Host(row) => {
-                self.index.move_host(self.hosts.get(&row.id).map(Arc::as_ref), &row);
+                self.index.update_host(self.hosts.get(&row.id).map(Arc::as_ref), &row);
                 self.hosts.insert(row.id, row).map(Row::Host)
             }
             Row::Channel(row) => self.channels.insert(row.id.clone(), row).map(Row::Channel),
@@ -50,7 +51,7 @@ impl State {
             RowKey::Node(id) => self.nodes.remove(id).map(Row::Node),
             RowKey::User(name) => self.users.remove(name).map(Row::User),
             RowKey::Host(id) => {
-                self.index.leave_host(self.hosts.get(id).map(Arc::as_ref));
+                self.index.remove_host(self.hosts.get(id).map(Arc::as_ref));
                 self.hosts.remove(id).map(Row::Host)
             }
             RowKey::Channel(id) => self.channels.remove(id).map(Row::Channel),
@@ -107,8 +108,8 @@ impl State {
     }
 
     /// Records a changed row for the digest.
-    pub(crate) fn digest_moved(&mut self, key: &RowKey, before: Option<Row>, now: Option<&Row>) {
-        self.following.changed(key, before, now);
+    pub(crate) fn record_digest_change(&mut self, key: &RowKey, before: Option<Row>, now: Option<&Row>) {
+        self.lazy_digest.changed(key, before, now);
     }
 
     /// Whether the derived indexes equal those rebuilt from the rows.
@@ -116,23 +117,23 @@ impl State {
         Self::from_rows(self.rows()).index == self.index
     }
 
-    fn index_row(&mut self, row: &Row, enter: bool) {
+    fn index_row(&mut self, row: &Row, adding: bool) {
         match row {
             Row::Runner(runner) => {
                 // A runner's change affects its host's free capacity.
                 let host = runner.occupies().and_then(|id| self.hosts.get(&id).map(Arc::as_ref));
-                self.index.leave_host(host);
-                if enter {
-                    self.index.enter_runner(runner)
+                self.index.remove_host(host);
+                if adding {
+                    self.index.add_runner(runner)
                 } else {
-                    self.index.leave_runner(runner)
+                    self.index.remove_runner(runner)
                 }
-                self.index.enter_host(host);
+                self.index.add_host(host);
             }
-            Row::Key(key) => self.index.key(key, enter),
-            Row::Dedup(dedup) => self.index.dedup(dedup, enter),
-            Row::Segment(segment) => self.index.segment(segment, enter),
-            Row::Spending(row) => self.index.spending(row, enter),
+            Row::Key(key) => self.index.key(key, adding),
+            Row::Dedup(dedup) => self.index.dedup(dedup, adding),
+            Row::Segment(segment) => self.index.segment(segment, adding),
+            Row::Spending(row) => self.index.spending(row, adding),
             Row::Cluster(_)
             | Row::Clock(_)
             | Row::Node(_)

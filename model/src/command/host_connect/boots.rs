@@ -1,18 +1,22 @@
-//! Handles a host's reboots (P8). A new boot id suggests that its runners have ended, but may come from a clone of the machine. So the
-//! earlier boot's runners are lost until that boot has been silent for its hold, and come back if it was still running.
+//! Handles runners that are absent from the list that a connecting host sends, and the host's reboots (rule P8 in docs/protocol.md). A new
+//! boot id suggests that the runners have ended, but it may come from a clone of the machine. So the earlier boot's runners are only marked
+//! as lost, until that boot has been silent for their hold or reports them again.
+//!
+//! A runner's hold is how long it may keep running while its host has no contact with the leader. An epoch is one start of a runner.
 
 use std::collections::BTreeMap;
 
-use super::{HostConnect, Observation, miss};
-use crate::end::Asked;
+use super::{HostConnect, Observation, mark_not_listed};
+use crate::end::Requested;
 use crate::event::EventKind;
 use crate::host::HostRecord;
-use crate::lifecycle::{End, HOST_REBOOTED, conclude, lose, recover};
+use crate::lifecycle::{End, HOST_REBOOTED, clear_lost, end_epoch, mark_lost};
 use crate::runner::{EarlierBoot, Exit, Lost, Marks, RunnerRecord, RunnerState};
 use crate::tx::Tx;
 
-/// `before`: the host under its earlier boot. A runner that spans several reboots waits for the silence of its own boot.
-pub(super) fn mark_earlier(tx: &mut Tx<'_>, before: &HostRecord) {
+/// Marks the host's runners as belonging to its earlier boot. `before` is the host's row under that boot. A runner that already has such a
+/// mark keeps it, since it waits for the boot that it ran under.
+pub(super) fn mark_earlier_boot(tx: &mut Tx<'_>, before: &HostRecord) {
     let host_epoch = before.host_epoch.or(before.fenced).unwrap_or_else(|| tx.epoch());
     let boot = EarlierBoot { host_epoch, widened_ms: before.lease.widened_ms };
     let unmarked = tx.state().runners_on(before.id).filter(|runner| runner.marks.boot.is_none());
@@ -31,34 +35,36 @@ enum ListedState {
     /// Not listed, and its start request may not have arrived yet.
     Unseen,
     /// The host has its start request, but no process.
-    Ordered,
+    NotStarted,
     /// Listed as running, or with how it ended.
-    Told,
+    Reported,
 }
 
 impl HostConnect {
-    /// P14: absence only matters for epochs that the host had seen, and within a boot an absent runner is lost, never ended.
-    pub(super) fn judge(&self, tx: &mut Tx<'_>) {
-        let said = |observation: &Observation| match observation.rev {
-            0 if !observation.state.is_ended() => ListedState::Ordered,
-            _ => ListedState::Told,
+    /// Updates each live runner of the host from the list. Absence matters only if the host had received the placement, and within one boot
+    /// an absent runner is lost, not ended (rule P14).
+    pub(super) fn reconcile_list(&self, tx: &mut Tx<'_>) {
+        let listed_state = |observation: &Observation| match observation.rev {
+            0 if !observation.state.is_ended() => ListedState::NotStarted,
+            _ => ListedState::Reported,
         };
-        let list: BTreeMap<_, _> = self.observations.iter().map(|o| ((o.runner, o.epoch), said(o))).collect();
+        let list: BTreeMap<_, _> =
+            self.observations.iter().map(|o| ((o.runner, o.epoch), listed_state(o))).collect();
         let runners: Vec<_> = tx.state().runners_on(self.host).filter(|r| r.is_live()).cloned().collect();
         for runner in runners {
             let Some(epoch) = runner.epoch else { continue };
-            let unnamed = if Some(epoch) <= self.seen { ListedState::Missing } else { ListedState::Unseen };
+            let if_absent = if Some(epoch) <= self.seen { ListedState::Missing } else { ListedState::Unseen };
             let starting = runner.state == RunnerState::Starting;
-            match (runner.marks.boot, list.get(&(runner.id, epoch)).copied().unwrap_or(unnamed)) {
+            match (runner.marks.boot, list.get(&(runner.id, epoch)).copied().unwrap_or(if_absent)) {
                 // Its start request was never executed, so the current boot executes it.
-                (Some(_), ListedState::Ordered) if starting => unmark(tx, runner),
-                (Some(_), ListedState::Unseen) if starting && !is_missed(&runner) => {
-                    place_in_boot(tx, runner)
+                (Some(_), ListedState::NotStarted) if starting => clear_boot_mark(tx, runner),
+                (Some(_), ListedState::Unseen) if starting && !is_lost_on_reachable_host(&runner) => {
+                    renew_epoch_for_new_boot(tx, runner)
                 }
                 (Some(_), _) => lose_to_reboot(tx, runner),
-                (None, ListedState::Missing) => miss(tx, runner),
+                (None, ListedState::Missing) => mark_not_listed(tx, runner),
                 (None, ListedState::Unseen) if runner.lost == Some(Lost::HostUnreachable) => {
-                    recover(tx, runner)
+                    clear_lost(tx, runner)
                 }
                 (None, _) => {}
             }
@@ -66,35 +72,36 @@ impl HostConnect {
     }
 }
 
-/// Its host had received its start request, but has no trace of the runner.
-fn is_missed(runner: &RunnerRecord) -> bool {
+/// Whether the runner is lost for a reason other than its host being unreachable, for example because an earlier list lacked it.
+fn is_lost_on_reachable_host(runner: &RunnerRecord) -> bool {
     runner.lost.is_some_and(|lost| lost != Lost::HostUnreachable)
 }
 
-fn unmark(tx: &mut Tx<'_>, runner: RunnerRecord) {
+fn clear_boot_mark(tx: &mut Tx<'_>, runner: RunnerRecord) {
     let marks = Marks { boot: None, ..runner.marks };
-    recover(tx, runner.clone());
+    clear_lost(tx, runner.clone());
     tx.put_runner(RunnerRecord { marks, lost: None, ..runner });
 }
 
-/// P8: runners not yet sent will run under the new boot, and get an epoch from it: anything learned later about the earlier boot applies
-/// to everything placed before.
-fn place_in_boot(tx: &mut Tx<'_>, runner: RunnerRecord) {
+/// Gives a new epoch to a runner whose placement the host has not received. It will run under the new boot, and whatever is learned about
+/// the earlier boot applies to every epoch from before (rule P8).
+fn renew_epoch_for_new_boot(tx: &mut Tx<'_>, runner: RunnerRecord) {
     let id = runner.id;
-    unmark(tx, runner);
+    clear_boot_mark(tx, runner);
     let Some(runner) = tx.state().runner(id).cloned() else { return };
     let runner = RunnerRecord { epoch: Some(tx.epoch()), ..runner };
     tx.runner_event(EventKind::RunnerPlaced, &runner, HOST_REBOOTED);
     tx.put_runner(runner);
 }
 
-/// A runner that was asked to stop counts as ended, since that has no consequences; for the others it is not certain yet.
+/// Marks a runner of the earlier boot as lost. One that was being killed ends at once instead: it will not restart, so a wrong guess does
+/// no harm.
 fn lose_to_reboot(tx: &mut Tx<'_>, runner: RunnerRecord) {
-    if Asked::of(&runner) == Asked::Kill {
+    if Requested::of(&runner) == Requested::Kill {
         let exit = Some(Exit { reason: HOST_REBOOTED.into(), ..Exit::default() });
         let (state, reason) = (RunnerState::Failed, HOST_REBOOTED.into());
-        conclude(tx, runner, End { state, exit, reason, settled: false });
+        end_epoch(tx, runner, End { state, exit, reason, settled: false });
     } else if runner.lost != Some(Lost::HostRebooted) {
-        lose(tx, RunnerRecord { lost: None, ..runner }, Lost::HostRebooted);
+        mark_lost(tx, RunnerRecord { lost: None, ..runner }, Lost::HostRebooted);
     }
 }

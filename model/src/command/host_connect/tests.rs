@@ -1,3 +1,10 @@
+//! Tests of how a connecting host's list of runners is reconciled with the state. `Lab` is an in-memory cluster.
+//!
+//! An epoch is one start of a runner. A host epoch is the period from a host's admission until it reboots or is fenced. A fence is the
+//! leader's declaration that runners on a silent host are dead, so that they may start elsewhere; it is said to cover those runners. A
+//! runner is lost while the cluster cannot tell whether it runs. An ended runner is settled once it is proven that none of its processes is
+//! left.
+
 use super::*;
 use crate::command::RaiseIncarnation;
 use crate::lab::{HOLD_WAITED, Lab};
@@ -95,7 +102,7 @@ fn p8_a_machine_that_has_nothing_of_an_epoch_does_not_end_what_its_original_runs
 
 #[test]
 fn p30_an_end_that_is_told_again_does_not_end_what_was_placed_since() {
-    // Since version 6, unknown runners reported by a host are never restarted.
+    // Use cluster version 5, because from version 6 on a runner that the cluster knows only from a host's report cannot be restarted.
     let mut lab = crate::lab::founded_at(5);
     lab.create_project("web", 3).unwrap();
     let (a, b) = lab.two_hosts(4);
@@ -117,7 +124,7 @@ fn p30_an_end_that_is_told_again_does_not_end_what_was_placed_since() {
 }
 
 #[test]
-fn a_reboot_fails_what_ran_and_keeps_true_exits() {
+fn a_reboot_fails_running_runners_and_keeps_reported_exits() {
     let (mut lab, host, runner, _) = running();
     let exited = lab.launch("web", 1)[0];
     let epoch = lab.assign(exited, host).unwrap();
@@ -131,7 +138,7 @@ fn a_reboot_fails_what_ran_and_keeps_true_exits() {
 }
 
 #[test]
-fn a_reboot_is_the_proof_that_a_closed_record_waited_for() {
+fn a_confirmed_reboot_settles_a_runner_that_was_killed_while_lost() {
     let (mut lab, host, runner, epoch) = running();
     lab.unreachable(host).unwrap();
     lab.kill(&[runner], true).unwrap();
@@ -160,7 +167,7 @@ fn p3_a_fenced_host_is_heard_again_only_when_nothing_covered_lives() {
     assert_eq!(refused.code, Code::CoveredAlive);
     let named: Vec<_> = query::covered(&lab.state, a).map(|one| (one.runner, one.epoch)).collect();
     assert_eq!(named, [(runner, epoch)]);
-    // Even if it runs elsewhere by now.
+    // The host is refused even if the runner has started elsewhere by now.
     lab.assign(runner, b).unwrap();
     assert_eq!(lab.as_host(a, connect).unwrap_err().code, Code::CoveredAlive);
     let before = lab.state.host(a).unwrap().fenced;
@@ -181,7 +188,7 @@ fn p3_a_new_host_epoch_is_the_entry_that_gave_it() {
     lab.connect(a, "boot-a", 2, vec![]);
     let index = lab.state.host(a).unwrap().host_epoch.unwrap().index;
     assert_eq!(index, lab.index);
-    // What was not settled under the old one is settled under the new one only.
+    // The runner has left this host, so a fence of the new host epoch cannot cover it.
     assert_eq!(lab.fence(a, HOLD_WAITED, &[runner]).unwrap_err().code, Code::NotCoverable);
 }
 
@@ -221,16 +228,16 @@ fn p8_a_late_hello_of_a_boot_that_is_over_makes_no_copy_of_the_next_one() {
 fn p14_a_stranger_is_shown_and_can_be_killed() {
     let mut lab = Lab::new();
     let host = lab.host("a", 4);
-    let stranger = lab.fresh_runner_id();
+    let unknown_runner = lab.fresh_runner_id();
     let epoch = Epoch { incarnation: 1, index: 2 };
-    lab.connect(host, "boot-a", 2, vec![lab.observed(stranger, epoch, 4, RunnerState::Running)]);
-    assert_eq!(lab.state.runner(stranger).unwrap().reason, "orphaned");
-    lab.kill(&[stranger], false).unwrap();
-    assert_eq!(shown(&lab, stranger), ShownState::Stopping);
+    lab.connect(host, "boot-a", 2, vec![lab.observed(unknown_runner, epoch, 4, RunnerState::Running)]);
+    assert_eq!(lab.state.runner(unknown_runner).unwrap().reason, "orphaned");
+    lab.kill(&[unknown_runner], false).unwrap();
+    assert_eq!(shown(&lab, unknown_runner), ShownState::Stopping);
 }
 
 #[test]
-fn a_hello_with_a_foul_fact_is_refused() {
+fn a_hello_with_invalid_facts_is_refused() {
     let mut lab = Lab::new();
     let host = lab.join_host("a", 4);
     let mut connect = lab.connect_command(host, "", 1, None, vec![]);

@@ -1,5 +1,12 @@
-//! What follows a runner's end before cluster version 6, as in the first release (P22): it depends on which proof arrives first. Used
-//! only by [`crate::lifecycle`] and the commands whose old behaviour is kept here; nothing new is added.
+//! What follows a runner's end in cluster version 5, the first release. There the result depends on which proof of the end arrives first.
+//! Clusters that were not raised to version 6 need exactly this behaviour (rule P22 in docs/protocol.md), so nothing here may change.
+//! [`crate::lifecycle`] and a few commands call it.
+//!
+//! An epoch is one start of a runner. An ended runner is settled once it is proven that none of its processes is left. A runner is lost
+//! while the cluster cannot tell whether it runs. When its host loses contact, a `stop` runner stops and may start elsewhere, while a
+//! `keep` runner runs on and is never replaced. A fence is the leader's declaration that runners on a silent host are dead, so that they
+//! may start elsewhere; it is said to cover those runners. A project may have only so many runners at once; a runner that counts towards
+//! that limit is `admitted` and holds a quota place.
 
 use std::sync::Arc;
 
@@ -7,8 +14,8 @@ use crate::event::EventKind;
 use crate::id::RunnerId;
 use crate::lease::{earlier_boot, effective_policy, waits_for_reboot};
 use crate::lifecycle::{
-    After, CLOSED_WHILE_LOST, End, HOST_FENCED, HOST_REBOOTED, KILLED, LOST_WITH_HOST, admit_waiting,
-    ask_to_stop, lose, note_end, requeue,
+    AfterStop, CLOSED_WHILE_LOST, End, HOST_FENCED, HOST_REBOOTED, KILLED, LOST_WITH_HOST, admit_waiting,
+    ask_to_stop, mark_lost, record_end, requeue,
 };
 use crate::restart::{self, LastStart, RESTART_LIMIT, RESTARTS_MAX, Retry, STABLE_MS, backoff};
 use crate::runner::{
@@ -21,11 +28,11 @@ use crate::tx::Tx;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Next {
     /// It stays ended.
-    Over,
+    StaysEnded,
     /// It stays ended, since its command failed too often in a row.
     GaveUp,
     Again {
-        /// With this one.
+        /// The number of consecutive restarts, including this one.
         attempts: u32,
         delay_ms: u64,
     },
@@ -33,73 +40,75 @@ enum Next {
 
 /// What an exit says about the command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Own {
+enum ExitKind {
     Success,
     Failure,
-    /// Its host had no contact for its hold. Not the command's fault: it restarts elsewhere, as after a fence (P9).
+    /// Its host stopped it after too long without contact. That is not the command's fault, so it restarts elsewhere (rule P9).
     Expired,
-    /// Somebody ended it.
-    Not,
+    /// Something other than the command itself ended it.
+    External,
 }
 
-fn own(state: RunnerState, exit: Option<&Exit>) -> Own {
+fn exit_kind(state: RunnerState, exit: Option<&Exit>) -> ExitKind {
     let reason = exit.map_or("", |exit| exit.reason.split(':').next().unwrap_or_default());
     match reason {
         "" | "exited" => match exit.and_then(|exit| exit.code) {
-            Some(0) => Own::Success,
-            None if state == RunnerState::Terminated => Own::Success,
-            _ => Own::Failure,
+            Some(0) => ExitKind::Success,
+            None if state == RunnerState::Terminated => ExitKind::Success,
+            _ => ExitKind::Failure,
         },
         "signaled" | "oom" | "shim_lost" | "start_failed" | "workdir_missing" | "program_missing" => {
-            Own::Failure
+            ExitKind::Failure
         }
-        "lease_expired" => Own::Expired,
+        "lease_expired" => ExitKind::Expired,
         // killed, restarted, host_stopped, host_rebooted, and unknown reasons: requested, or handled by another rule.
-        _ => Own::Not,
+        _ => ExitKind::External,
     }
 }
 
 /// What follows when the host has reported an epoch's end and nothing of its process tree is left.
 fn next(runner: &RunnerRecord, state: RunnerState, exit: Option<&Exit>, now: Millis) -> Next {
-    let Some(retry) = runner.retry.as_ref().filter(|_| runner.want == Want::Run) else { return Next::Over };
+    let Some(retry) = runner.retry.as_ref().filter(|_| runner.want == Want::Run) else {
+        return Next::StaysEnded;
+    };
     let stable = now.since(retry.placed_at) >= STABLE_MS;
     let before = if stable { 0 } else { retry.attempts };
     let again = Next::Again { attempts: before.saturating_add(1), delay_ms: backoff(before) };
-    match (runner.spec.restart, own(state, exit)) {
-        (RestartPolicy::Never, _) | (_, Own::Not) => Next::Over,
-        (_, Own::Expired) => Next::Again { attempts: before, delay_ms: 0 },
+    match (runner.spec.restart, exit_kind(state, exit)) {
+        (RestartPolicy::Never, _) | (_, ExitKind::External) => Next::StaysEnded,
+        (_, ExitKind::Expired) => Next::Again { attempts: before, delay_ms: 0 },
         (RestartPolicy::Always, _) => again,
-        (RestartPolicy::OnFailure, Own::Success) => Next::Over,
-        (RestartPolicy::OnFailure, Own::Failure) if before >= RESTARTS_MAX => Next::GaveUp,
-        (RestartPolicy::OnFailure, Own::Failure) => again,
+        (RestartPolicy::OnFailure, ExitKind::Success) => Next::StaysEnded,
+        (RestartPolicy::OnFailure, ExitKind::Failure) if before >= RESTARTS_MAX => Next::GaveUp,
+        (RestartPolicy::OnFailure, ExitKind::Failure) => again,
     }
 }
 
-/// Ends a live runner as its host reports it. Its restart policy decides what follows, once nothing of it is left.
+/// Ends a live runner as its host has reported. If none of its processes is left, the restart policy decides what follows.
 pub(crate) fn end_as_reported(tx: &mut Tx<'_>, runner: RunnerRecord, mut how: End) {
     let clean = how.settled && how.exit.as_ref().is_none_or(|exit| exit.leftovers.is_empty());
-    let follows = if clean && !runner.restart_wanted {
+    let decision = if clean && !runner.restart_wanted {
         next(&runner, how.state, how.exit.as_ref(), tx.now())
     } else {
-        Next::Over
+        Next::StaysEnded
     };
-    if follows == Next::GaveUp {
+    if decision == Next::GaveUp {
         (how.state, how.reason) = (RunnerState::Failed, RESTART_LIMIT.into());
     }
-    let Next::Again { attempts, delay_ms } = follows else { return end(tx, runner, how) };
+    let Next::Again { attempts, delay_ms } = decision else { return end(tx, runner, how) };
     let (id, project) = (runner.id, runner.project.clone());
-    note_end(tx, runner, how);
+    record_end(tx, runner, how);
     respawn(tx, id, attempts, delay_ms);
     admit_waiting(tx, &project);
 }
 
-/// Handles the late proof that no process is left of a runner reported as ended (P15): now its restart policy may apply.
+/// Handles the late proof that no process is left of a runner reported as ended (rule P15): now its restart policy may apply.
 pub(crate) fn settled_late(tx: &mut Tx<'_>, runner: RunnerRecord) {
     let name_free = tx.state().live_runner_named(&runner.name).is_none();
-    let follows = next(&runner, runner.state, runner.exit.as_deref(), tx.now());
+    let decision = next(&runner, runner.state, runner.exit.as_deref(), tx.now());
     let id = runner.id;
     tx.put_runner(runner);
-    if let Next::Again { attempts, delay_ms } = follows
+    if let Next::Again { attempts, delay_ms } = decision
         && name_free
     {
         respawn(tx, id, attempts, delay_ms);
@@ -119,7 +128,8 @@ fn respawn(tx: &mut Tx<'_>, id: RunnerId, attempts: u32, delay_ms: u64) {
     let how = exit.words();
     let last = runner.epoch.zip(runner.host).map(|(epoch, host)| LastStart { epoch, host, exit });
     let when = if delay_ms == 0 { String::from("now") } else { format!("in {} s", delay_ms / 1000) };
-    let why = format!("{}: {how}; {} {when}", policy.as_str(), restart::count_words(policy, attempts));
+    let why =
+        format!("{}: {how}; {} {when}", policy.as_str(), restart::format_restart_count(policy, attempts));
     let retry = Some(Retry { attempts, not_before, placed_at, last, setbacks: 0 });
     requeue(tx, RunnerRecord { retry, ..runner }, &why);
 }
@@ -127,9 +137,9 @@ fn respawn(tx: &mut Tx<'_>, id: RunnerId, attempts: u32, delay_ms: u64) {
 /// Ends a live runner, frees its quota place, and queues it again if that was asked for.
 pub(crate) fn end(tx: &mut Tx<'_>, runner: RunnerRecord, how: End) {
     let (project, why) = (runner.project.clone(), how.reason.clone());
-    let runner = note_end(tx, runner, how);
+    let runner = record_end(tx, runner, how);
     if runner.restart_wanted && runner.settled {
-        // Its quota place is free while it is re-queued, so it may take it again.
+        // Queue it before admitting others, so that it can take back the quota place that it has just freed.
         requeue(tx, runner, &why);
     } else if runner.restart_wanted {
         tx.put_runner(RunnerRecord { restart_wanted: false, ..runner });
@@ -137,10 +147,10 @@ pub(crate) fn end(tx: &mut Tx<'_>, runner: RunnerRecord, how: End) {
     admit_waiting(tx, &project);
 }
 
-/// Ends an epoch whose end was not reported but is proven or attested (P8, P15); an epoch that had already ended is settled. Restartable
-/// work is queued immediately, unless a stop was requested (P9); for a fence, a runner not yet known to run counts as restartable too
-/// (P10).
-pub(crate) fn close(tx: &mut Tx<'_>, runner: RunnerRecord, reason: &str) {
+/// Ends an epoch whose end no host reported, but which is proven or which an operator has declared (rules P8, P15). An epoch that had
+/// already ended becomes settled. A `stop` runner is queued again at once, unless it was asked to stop (rule P9). After a fence, so is a
+/// runner that was never reported running (rule P10).
+pub(crate) fn close_epoch(tx: &mut Tx<'_>, runner: RunnerRecord, reason: &str) {
     let starting = reason == HOST_FENCED && runner.state == RunnerState::Starting;
     let again = starting || runner.on_disconnect == OnDisconnect::Stop;
     if !runner.is_live() {
@@ -153,8 +163,8 @@ pub(crate) fn close(tx: &mut Tx<'_>, runner: RunnerRecord, reason: &str) {
     end(tx, RunnerRecord { restart_wanted, ..runner }, end_of);
 }
 
-/// P8: a new boot id suggests that a runner's process tree is gone, but is not enough proof to restart it. Runners to be restarted stay
-/// lost until the reboot is confirmed; the others fail, with the proof still outstanding.
+/// Handles a runner whose host has a new boot id. That suggests that its processes are gone, but the id may come from a clone of the
+/// machine (rule P8). So a runner that should restart stays lost until the reboot is confirmed. Any other fails, but is not settled yet.
 pub(crate) fn end_by_reboot(tx: &mut Tx<'_>, runner: RunnerRecord) {
     let again = runner.on_disconnect == OnDisconnect::Stop && runner.want == Want::Run;
     if again || runner.restart_wanted {
@@ -171,31 +181,31 @@ pub(crate) fn end_by_reboot(tx: &mut Tx<'_>, runner: RunnerRecord) {
 /// `stratavore kill` of one runner.
 pub(crate) fn kill(tx: &mut Tx<'_>, runner: RunnerRecord, force: bool) {
     let ended = |state, reason: &str, settled| End { state, exit: None, reason: reason.into(), settled };
-    // A runner that is never restarted must not be marked as wanting a restart.
+    // Remember the request id, so that a retry of the kill finds this runner.
     let runner = RunnerRecord { stop_request_id: tx.request_id.or(runner.stop_request_id), ..runner };
     if runner.state == RunnerState::Pending {
         end(tx, runner, ended(RunnerState::Terminated, KILLED, true));
     } else if runner.lost.is_some() && force {
-        // P15: the record closes; any remaining processes are told to stop when the host returns. The policy must not restart the runner
-        // once its host has shown it dead.
-        let over = runner.retry.is_some();
-        let want = if over { Want::Stop { force: true } } else { runner.want };
+        // End the runner without proof; its host is told to stop any remaining processes when it returns (rule P15). Setting `want` keeps
+        // the restart policy from restarting the runner then.
+        let has_restart_policy = runner.retry.is_some();
+        let want = if has_restart_policy { Want::Stop { force: true } } else { runner.want };
         let runner = RunnerRecord { restart_wanted: false, want, ..runner };
         end(tx, runner, ended(RunnerState::Failed, CLOSED_WHILE_LOST, false));
     } else {
-        ask_to_stop(tx, runner, force, After::End);
+        ask_to_stop(tx, runner, force, AfterStop::End);
     }
 }
 
-/// P18, for a runner on a removed host: if a fence can still cover it, it waits for that as lost and is then placed elsewhere; otherwise
-/// it ends here.
-pub(crate) fn give_up(tx: &mut Tx<'_>, runner: RunnerRecord) {
-    let fence_comes = effective_policy(tx.state(), &runner) == OnDisconnect::Stop
+/// Handles a runner on a removed host (rule P18). If a fence can still cover it, it is lost until then, and is placed elsewhere afterwards.
+/// Otherwise it ends now.
+pub(crate) fn release_from_removed_host(tx: &mut Tx<'_>, runner: RunnerRecord) {
+    let awaits_fence = effective_policy(tx.state(), &runner) == OnDisconnect::Stop
         || (waits_for_reboot(tx.state(), &runner) && runner.is_live());
     if !runner.is_live() {
         tx.put_runner(RunnerRecord { settled: true, ..runner });
-    } else if fence_comes {
-        lose(tx, runner, Lost::HostRemoved);
+    } else if awaits_fence {
+        mark_lost(tx, runner, Lost::HostRemoved);
     } else {
         let runner = RunnerRecord { restart_wanted: false, ..runner };
         let (state, reason) = (RunnerState::Failed, LOST_WITH_HOST.into());
@@ -203,19 +213,20 @@ pub(crate) fn give_up(tx: &mut Tx<'_>, runner: RunnerRecord) {
     }
 }
 
-/// Runners in flight when the cluster is finalized for version 6 end under the new rules, so they need the data that those rules use.
-pub(crate) fn carry_over(tx: &mut Tx<'_>) {
+/// Called when the cluster is raised to version 6. Runners that are on a host then will end under the new rules, so this adds the data that
+/// those rules need.
+pub(crate) fn migrate_to_version_6(tx: &mut Tx<'_>) {
     let now = tx.now();
-    let under_way: Vec<_> = tx.state().runners().filter(|r| r.occupies().is_some()).cloned().collect();
-    for runner in under_way {
+    let on_hosts: Vec<_> = tx.state().runners().filter(|r| r.occupies().is_some()).cloned().collect();
+    for runner in on_hosts {
         let boot =
             earlier_boot(tx.state(), &runner).map(|host_epoch| EarlierBoot { host_epoch, widened_ms: 0 });
-        let follows = if runner.is_live() {
-            Next::Over
+        let decision = if runner.is_live() {
+            Next::StaysEnded
         } else {
             next(&runner, runner.state, runner.exit.as_deref(), now)
         };
-        let retry = match (follows, &runner.retry) {
+        let retry = match (decision, &runner.retry) {
             (Next::Again { attempts, delay_ms }, Some(retry)) => {
                 Some(Retry { attempts, ..retry.clone() }.after(now, delay_ms))
             }

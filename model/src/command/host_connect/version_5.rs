@@ -1,26 +1,29 @@
-//! How runners absent from a host's list are handled before cluster version 6 (P22).
+//! How cluster version 5, the first release, handles runners that are absent from the list that a host sends on connecting. Clusters that
+//! were not raised to version 6 need exactly this behaviour (rule P22 in docs/protocol.md).
+//!
+//! An epoch is one start of a runner. A runner is lost while the cluster cannot tell whether it runs.
 
 use std::collections::BTreeSet;
 
-use super::{HostConnect, miss};
-use crate::end::before::end_by_reboot;
+use super::{HostConnect, mark_not_listed};
+use crate::end::version_5::end_by_reboot;
 use crate::event::EventKind;
 use crate::id::{Epoch, RunnerId};
-use crate::lifecycle::{HOST_REBOOTED, recover};
+use crate::lifecycle::{HOST_REBOOTED, clear_lost};
 use crate::runner::{Lost, RunnerRecord, RunnerState};
 use crate::tx::Tx;
 
 impl HostConnect {
-    /// P8: a runner reported as running ran under the earlier boot, even if the disk predates its start request (a copied or reverted
-    /// image) and so the host has no record of it. A directory alone does not prove that it ran.
+    /// Whether the runner ran under the host's earlier boot and is not listed now (rule P8). That holds even if the host's disk is an older
+    /// copy that has never seen its placement. An entry with `rev` 0 means only that the host has a directory for it, not that it ran.
     fn died_with_its_boot(&self, runner: &RunnerRecord) -> bool {
         let mut listed = self.observations.iter().filter(|o| o.rev > 0 && o.runner == runner.id);
         runner.state != RunnerState::Starting && !listed.any(|o| Some(o.epoch) == runner.epoch)
     }
 
-    /// P14: absence only matters for epochs that the host had seen. After a reboot nothing of the old boot is running; within a boot an
-    /// absent runner is lost, never ended.
-    pub(super) fn judge_absent(&self, tx: &mut Tx<'_>, rebooted: bool) {
+    /// Handles the runners that the list lacks. Absence matters only if the host had received the placement (rule P14). After a reboot such
+    /// a runner has ended; within the same boot it is only lost.
+    pub(super) fn reconcile_absent_version_5(&self, tx: &mut Tx<'_>, rebooted: bool) {
         let listed: BTreeSet<_> = self.observations.iter().map(|o| (o.runner, o.epoch)).collect();
         let over = |runner: &RunnerRecord| rebooted && self.died_with_its_boot(runner);
         let absent = tx.state().runners_on(self.host).filter(|runner| {
@@ -31,28 +34,28 @@ impl HostConnect {
         let absent: Vec<_> = absent.cloned().collect();
         for runner in absent {
             match (rebooted, runner.is_live()) {
-                (false, true) => miss(tx, runner),
+                (false, true) => mark_not_listed(tx, runner),
                 (_, false) => {}
                 (true, true) => end_by_reboot(tx, runner),
             }
         }
-        // Runners that the host had not seen when it listed are only waiting to be sent.
+        // The host had not received these placements when it made the list, so they are not lost.
         let unseen = tx
             .state()
             .runners_on(self.host)
             .filter(|runner| runner.lost == Some(Lost::HostUnreachable) && runner.epoch > self.seen);
         let unseen: Vec<_> = unseen.cloned().collect();
         for runner in unseen {
-            recover(tx, runner);
+            clear_lost(tx, runner);
         }
         if rebooted {
-            self.place_in_boot(tx, &listed);
+            self.renew_epoch_for_new_boot(tx, &listed);
         }
     }
 
-    /// P8: runners not yet sent will run under the new boot, and get an epoch from it: a later confirmation of the reboot applies to
-    /// everything placed before.
-    fn place_in_boot(&self, tx: &mut Tx<'_>, listed: &BTreeSet<(RunnerId, Epoch)>) {
+    /// Gives a new epoch to each runner whose placement the host has not received. It will run under the new boot, and a later confirmation
+    /// of the reboot ends every epoch from before (rule P8).
+    fn renew_epoch_for_new_boot(&self, tx: &mut Tx<'_>, listed: &BTreeSet<(RunnerId, Epoch)>) {
         let unsent = tx.state().runners_on(self.host).filter(|runner| {
             let new = runner.epoch.is_some_and(|epoch| !listed.contains(&(runner.id, epoch)));
             runner.state == RunnerState::Starting && runner.lost.is_none() && runner.epoch > self.seen && new
