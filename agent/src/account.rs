@@ -1,11 +1,12 @@
-//! An account on this host for each person, for `--isolation user`.
+//! Creates a Unix account on this host for each person, so that their runners can run under it (`--isolation user`). The accounts'
+//! files are under `agent.accounts_dir`:
 //!
 //! ```text
-//! ACCOUNTS/uids/UID                  a link that names cluster and person: all agents of a machine share the numbers
-//!          HOST/PERSON/              root's, and open to that person's group only
-//!                      home/         the account's own, like the next
-//!                      sessions/ID/  see `sessions::session_dir`
-//!                      stays/ID/     root's: what the agent tells a runner that waits for its files
+//! ACCOUNTS/uids/UID                  a symlink to CLUSTER/PERSON that reserves the uid; shared by all agents of a machine
+//!          HOST/PERSON/              owned by root, and open to that person's group only
+//!                      home/         owned by the account
+//!                      sessions/ID/  owned by the account; see `sessions::session_dir`
+//!                      stays/ID/     owned by root: the agent's messages to a runner that waits for its session's files
 //! ```
 //!
 //! The agent never opens a path under an account's files: `sessions::worker` does that as the account.
@@ -30,7 +31,8 @@ use crate::sessions::entrypoint::OWN_PROGRAM;
 
 /// Lower uids belong to system users.
 const UID_MIN: u32 = 1000;
-/// Where systemd's name service looks for users that `/etc/passwd` lacks. ssh, for one, does not run without a name.
+/// The directory in which systemd's name service looks for users that are not in `/etc/passwd`. Some programs, such as ssh, refuse to
+/// run under a uid without a name.
 const USER_RECORDS: &str = "/run/userdb";
 
 /// Provides the accounts of one host.
@@ -40,7 +42,7 @@ pub(crate) struct Accounts {
     cluster: String,
     host: String,
     data: PathBuf,
-    /// Why there are none.
+    /// Why this agent cannot use accounts, if it cannot.
     unavailable: Option<String>,
 }
 
@@ -54,26 +56,26 @@ pub(crate) struct Account {
 }
 
 impl Accounts {
-    /// Has no side effects. Fails if the configuration asks for something impossible.
+    /// Checks the configuration, and fails if it asks for accounts that this agent cannot provide. Creates nothing yet.
     pub(crate) fn new(config: &AgentSection, membership: &Membership, data: &Path) -> Result<Self, Failure> {
-        let wrong = |cause: String, next: &str| {
+        let invalid = |cause: String, next: &str| {
             Failure::new(Code::Usage, "runners cannot get accounts of their own", cause, next)
         };
         let AgentSection { uid_min, uid_max, .. } = *config;
         if uid_min < UID_MIN || uid_max < uid_min || uid_max == u32::MAX {
             let next = format!("set agent.uid_min and agent.uid_max to unused ids from {UID_MIN} on");
-            return Err(wrong(format!("{uid_min} to {uid_max} is no range for them"), &next));
+            return Err(invalid(format!("{uid_min} to {uid_max} is not a valid range of uids"), &next));
         }
         if !config.accounts_dir.is_absolute() || config.accounts_dir.starts_with(data) {
-            let cause = format!("they could not reach {}", config.accounts_dir.display());
-            return Err(wrong(
+            let cause = format!("their accounts could not reach {}", config.accounts_dir.display());
+            return Err(invalid(
                 cause,
                 "set agent.accounts_dir to an absolute path outside of the data directory",
             ));
         }
         match why_unavailable(uid_min, uid_max) {
             Some(unavailable) if config.isolation == Isolation::User => {
-                Err(wrong(unavailable, "change that, or set agent.isolation to process"))
+                Err(invalid(unavailable, "change that, or set agent.isolation to process"))
             }
             unavailable => Ok(Self {
                 config: config.clone(),
@@ -85,7 +87,8 @@ impl Accounts {
         }
     }
 
-    /// What placement and `doctor` need to know.
+    /// The host features that tell the scheduler and `stratavore doctor` whether accounts are available, and whether they are
+    /// mandatory.
     pub(crate) fn features(&self) -> Vec<String> {
         let all =
             [("isolation:user", self.unavailable.is_none()), ("isolation:always", self.isolates(false))];
@@ -97,14 +100,15 @@ impl Accounts {
         asked || self.config.isolation == Isolation::User
     }
 
-    /// Creates any missing parts of a person's account. Blocks.
+    /// Returns a person's account, creating any missing parts of it. Blocks.
+    // RENAME: ensure_account
     pub(crate) fn of(&self, person: &str) -> io::Result<Account> {
         if let Some(unavailable) = &self.unavailable {
             return Err(io::Error::other(unavailable.clone()));
         }
         let name = short_name(person)
             .ok_or_else(|| io::Error::other("the nodes do not say whose runner it is; update them"))?;
-        // The directory may have existed before the join, accessible to everyone.
+        // The data directory may have been created before this host joined, with access for everyone.
         fs::set_permissions(&self.data, Permissions::from_mode(0o700))?;
         let root = &self.config.accounts_dir;
         let (uids, host) = (root.join("uids"), root.join(&self.host));
@@ -115,17 +119,22 @@ impl Accounts {
         check_reachable(&root.canonicalize()?)?;
         [&uids, &host].into_iter().try_for_each(|dir| make(dir, (0, 0), 0o755))?;
         let dir = host.join(name);
-        // Its files keep their owner when the range is changed.
+        // An existing account keeps its uid, even if the configured range has changed.
         let uid = match dir.metadata().map(|found| found.gid()) {
             Ok(uid @ UID_MIN..) => uid,
-            _ => claim(&uids, &format!("{}/{name}", self.cluster), self.config.uid_min, self.config.uid_max)?,
+            _ => reserve_uid(
+                &uids,
+                &format!("{}/{name}", self.cluster),
+                self.config.uid_min,
+                self.config.uid_max,
+            )?,
         };
         let account = Account { person: person.into(), uid, dir };
         make(&account.dir, (0, uid), 0o750)?;
         make(&account.dir.join("stays"), (0, uid), 0o750)?;
         make(&account.dir.join("sessions"), (uid, uid), 0o700)?;
         make(&account.home(), (uid, uid), 0o700)?;
-        // Most programs work without a user name.
+        // A failure is ignored: most programs work without a user name.
         account.register().ok();
         Ok(account)
     }
@@ -145,7 +154,8 @@ impl Account {
         self.dir.join("sessions").join(session)
     }
 
-    /// The agent's directory for the files that a session's runners read.
+    /// The directory in which the agent leaves messages for a session's runners. The account can only read it.
+    // RENAME: messages_dir
     pub(crate) fn stays(&self, session: &str) -> PathBuf {
         self.dir.join("stays").join(session)
     }
@@ -215,7 +225,8 @@ fn why_unavailable(uid_min: u32, uid_max: u32) -> Option<String> {
     }
 }
 
-/// A user who can change a directory above the accounts could redirect the agent anywhere.
+/// Checks that every user can reach `root` and that only root can change the path to it. Anyone else who could change it could redirect
+/// the agent's writes.
 fn check_reachable(root: &Path) -> io::Result<()> {
     for dir in root.ancestors() {
         let found = dir.metadata()?;
@@ -230,8 +241,9 @@ fn check_reachable(root: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The search starts at a uid derived from the name, so that a person has the same uid on all hosts unless two names collide.
-fn claim(uids: &Path, who: &str, min: u32, max: u32) -> io::Result<u32> {
+/// Reserves a uid for `who`, or finds the one reserved earlier. The search starts at a hash of the name, so that a person has the same
+/// uid on all hosts unless two names collide.
+fn reserve_uid(uids: &Path, who: &str, min: u32, max: u32) -> io::Result<u32> {
     let fnv =
         who.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
     let first = min + fnv % (max - min + 1);
@@ -248,7 +260,8 @@ fn claim(uids: &Path, who: &str, min: u32, max: u32) -> io::Result<u32> {
     Err(io::Error::other(format!("all ids from {min} to {max} are taken; raise agent.uid_max")))
 }
 
-/// Creates a directory inside one that only root can change.
+/// Creates a directory if it is missing, and sets its owner and mode. Its parent must be writable by root only.
+// RENAME: create_owned_dir
 pub(crate) fn make(dir: &Path, (user, group): (u32, u32), mode: u32) -> io::Result<()> {
     match fs::create_dir(dir) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
@@ -257,12 +270,14 @@ pub(crate) fn make(dir: &Path, (user, group): (u32, u32), mode: u32) -> io::Resu
     fs::set_permissions(dir, Permissions::from_mode(mode))
 }
 
-/// A terminal or pipes become the account's, so that its programs can open `/dev/stdout` and the like.
-pub(crate) fn hand_over(ends: &[BorrowedFd<'_>], uid: u32) -> rustix::io::Result<()> {
+/// Makes the account the owner of a terminal or of pipes, so that its programs can open `/dev/stdout` and the like.
+pub(crate) fn chown_stdio(ends: &[BorrowedFd<'_>], uid: u32) -> rustix::io::Result<()> {
     ends.iter().try_for_each(|end| rustix::fs::fchown(end, Some(Uid::from_raw(uid)), None))
 }
 
-/// Switches to the user permanently. Only in a single-threaded process; allocates nothing.
+/// Switches this process to the user permanently. The process must be single-threaded. This allocates nothing, so it may be called
+/// between fork and exec.
+// RENAME: switch_user
 pub(crate) fn enter(uid: u32) -> rustix::io::Result<()> {
     let (user, group) = (Uid::from_raw(uid), Gid::from_raw(uid));
     thread::set_thread_groups(&[])?;
@@ -272,7 +287,7 @@ pub(crate) fn enter(uid: u32) -> rustix::io::Result<()> {
     Ok(())
 }
 
-/// Also covers the files that it leaves in `/tmp`.
+/// Sets the umask so that other users cannot read this process's new files, including those in `/tmp`.
 pub(crate) fn keep_files_private() {
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
 }
@@ -282,14 +297,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_person_keeps_a_number_of_their_own_until_none_is_left() {
+    fn each_person_keeps_their_own_uid_until_the_range_is_used_up() {
         let uids = tempfile::tempdir().unwrap();
-        let claim = |who| claim(uids.path(), who, 5000, 5002);
-        let mut numbers = ["c/ann", "c/bob", "d/ann"].map(|who| claim(who).unwrap());
-        assert_eq!(claim("c/bob").unwrap(), numbers[1]);
+        let reserve_uid = |who| reserve_uid(uids.path(), who, 5000, 5002);
+        let mut numbers = ["c/ann", "c/bob", "d/ann"].map(|who| reserve_uid(who).unwrap());
+        assert_eq!(reserve_uid("c/bob").unwrap(), numbers[1]);
         numbers.sort_unstable();
         assert_eq!(numbers, [5000, 5001, 5002]);
-        assert!(claim("c/cat").unwrap_err().to_string().contains("uid_max"));
+        assert!(reserve_uid("c/cat").unwrap_err().to_string().contains("uid_max"));
         assert_eq!(["user/ann", "user/../x", "system", ""].map(short_name), [Some("ann"), None, None, None]);
     }
 }

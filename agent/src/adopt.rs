@@ -1,4 +1,6 @@
-//! Reads the state of each epoch from the data directory, at startup and whenever a shim stops responding.
+//! *Adopts* runners: reads the state of each from its directory and connects to its shim, at agent startup and whenever a shim stops
+//! responding. A *shim* is the process that owns one runner's terminal and outlives the agent. There is one directory for each *epoch*,
+//! one start of a runner.
 
 use std::io;
 use std::sync::Arc;
@@ -16,21 +18,21 @@ use crate::runner::{Adoption, Client, Launcher};
 use crate::supervisor::Inventory;
 use crate::watermarks::Watermarks;
 
-/// Directories checked concurrently: each may wait for an unresponsive shim, and a thousand must not take minutes.
+/// How many directories are checked concurrently. Each may wait for an unresponsive shim, and a thousand must not take minutes.
 const ADOPTIONS_MAX: usize = 32;
 
 /// The state found in one directory.
 pub(crate) enum Found {
     Live(Client, v1::Observation),
     /// The runner is running, but its shim is currently unreachable.
-    Silent(v1::Observation, String),
+    Unresponsive(v1::Observation, String),
     Ended(v1::Observation),
-    /// Nothing ever ran.
-    Intent,
+    /// The directory was created for a start, but no shim has run in it.
+    NotStarted,
 }
 
-/// Reads one directory. Kills what a dead shim left behind.
-pub(crate) async fn look(launcher: &Launcher, dir: &DataDir, key: &RunnerKey) -> Result<Found, String> {
+/// Reads one directory. If its shim has died, this kills the runner's remaining processes.
+pub(crate) async fn inspect(launcher: &Launcher, dir: &DataDir, key: &RunnerKey) -> Result<Found, String> {
     if let Some(report) = unstarted(dir, key) {
         return Ok(Found::Ended(report));
     }
@@ -39,9 +41,9 @@ pub(crate) async fn look(launcher: &Launcher, dir: &DataDir, key: &RunnerKey) ->
             let report = client.observation();
             Ok(Found::Live(client, report))
         }
-        Ok(Adoption::Silent { observation, cause }) => Ok(Found::Silent(observation, cause)),
+        Ok(Adoption::Silent { observation, cause }) => Ok(Found::Unresponsive(observation, cause)),
         Ok(Adoption::Exited(report) | Adoption::ShimLost(report)) => Ok(Found::Ended(report)),
-        Ok(Adoption::Empty) => Ok(Found::Intent),
+        Ok(Adoption::Empty) => Ok(Found::NotStarted),
         Err(error) => Err(chain(&error)),
     }
 }
@@ -49,36 +51,36 @@ pub(crate) async fn look(launcher: &Launcher, dir: &DataDir, key: &RunnerKey) ->
 /// What [`adopt_all`] found.
 pub(crate) struct Adopted {
     pub(crate) inventory: Inventory,
-    /// Directories to keep checking: those whose state is still undecided, and those whose shims are unreachable.
-    pub(crate) open: Vec<RunnerKey>,
+    /// The directories to check again: their state is unknown, or their shim is unreachable.
+    pub(crate) unresolved: Vec<RunnerKey>,
 }
 
 /// Adopts everything under `runners/`, many at a time. Running shims go into the registry.
 ///
 /// # Errors
-/// When the directory itself cannot be listed. A single one that cannot be read counts as unclear.
+/// When `runners/` cannot be listed. A runner directory that cannot be read is returned in `unresolved` instead.
 pub(crate) async fn adopt_all(
     launcher: &Launcher,
     registry: &Arc<Registry>,
     seen: Watermarks,
 ) -> io::Result<Adopted> {
-    launcher.take_back(&registry.dir().runners());
+    launcher.recover_stray_shims(&registry.dir().runners());
     let mut inventory = Inventory { seen: seen.index, ..Inventory::default() };
-    let mut open = Vec::new();
+    let mut unacknowledged = Vec::new();
     for key in keys(registry.dir())? {
         if registry.dir().acknowledged(&key).exists() {
             inventory.settled.push(key);
         } else {
-            open.push(key);
+            unacknowledged.push(key);
         }
     }
-    let mut found = futures::stream::iter(open)
+    let mut found = futures::stream::iter(unacknowledged)
         .map(|key| async move {
-            let found = look(launcher, registry.dir(), &key).await;
+            let found = inspect(launcher, registry.dir(), &key).await;
             (key, found)
         })
         .buffer_unordered(ADOPTIONS_MAX);
-    let (mut live, mut silent) = (0_usize, Vec::new());
+    let (mut live, mut unresponsive) = (0_usize, Vec::new());
     while let Some((key, found)) = found.next().await {
         match found {
             Ok(Found::Live(client, report)) => {
@@ -86,13 +88,13 @@ pub(crate) async fn adopt_all(
                 inventory.observed.push(report);
                 registry.insert(key, client);
             }
-            Ok(Found::Silent(report, _)) => {
+            Ok(Found::Unresponsive(report, _)) => {
                 live += 1;
                 inventory.observed.push(report);
-                silent.push(key);
+                unresponsive.push(key);
             }
             Ok(Found::Ended(report)) => inventory.observed.push(report),
-            Ok(Found::Intent) => inventory.intended.push(key),
+            Ok(Found::NotStarted) => inventory.intended.push(key),
             Err(error) => {
                 warn!(runner = %key, error, "the state of a runner's directory cannot be determined yet");
                 inventory.unclear.push(key);
@@ -101,11 +103,11 @@ pub(crate) async fn adopt_all(
     }
     let ended = inventory.observed.len() - live;
     info!(live, ended, settled = inventory.settled.len(), intended = inventory.intended.len(), "adopted");
-    let open = inventory.unclear.iter().cloned().chain(silent).collect();
-    Ok(Adopted { inventory, open })
+    let unresolved = inventory.unclear.iter().cloned().chain(unresponsive).collect();
+    Ok(Adopted { inventory, unresolved })
 }
 
-/// Names under `runners/` that are epochs; other names are not ours.
+/// The epochs that have a directory under `runners/`. Other entries are ignored with a warning.
 pub(crate) fn keys(dir: &DataDir) -> io::Result<Vec<RunnerKey>> {
     let mut keys = Vec::new();
     for entry in std::fs::read_dir(dir.runners())? {

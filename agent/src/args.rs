@@ -1,4 +1,4 @@
-//! What was typed.
+//! The command line of `stratavore-agent`. The doc comments on commands and flags are its help text.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -59,7 +59,7 @@ pub(crate) struct Join {
     #[arg(long)]
     pub(crate) name: Option<String>,
     /// Label that placement can ask for, may be given several times
-    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_label)]
     pub(crate) labels: Vec<(String, String)>,
     /// How many runners this host can run at once
     #[arg(long, default_value_t = SLOTS_DEFAULT, value_parser = clap::value_parser!(u32).range(1..=SLOTS_MAX))]
@@ -102,13 +102,13 @@ pub(crate) struct Trust {
     pub(crate) node: Vec<String>,
 }
 
-/// Slots of a host whose owner names none.
+/// How many runners a host runs at once unless `--slots` is given.
 const SLOTS_DEFAULT: u32 = 1000;
 
-/// The list of all runners must fit one frame of 1 MiB; a report is about 100 bytes.
+/// The upper limit of `--slots`. The host's list of all its runners must fit in one frame of 1 MiB, at about 100 bytes each.
 const SLOTS_MAX: i64 = 5000;
 
-fn label(text: &str) -> Result<(String, String), String> {
+fn parse_label(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
         _ => Err("KEY=VALUE is expected".into()),

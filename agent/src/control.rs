@@ -1,4 +1,5 @@
-//! The agent's own socket: how `stop` reaches a running agent. Only the user that runs the agent, and root, are served.
+//! The agent's control socket, through which `stratavore-agent stop` reaches a running agent. Only the user that runs the agent, and
+//! root, are served.
 
 use std::io;
 use std::path::Path;
@@ -11,24 +12,26 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::shell::Input;
-use crate::shim::listeners::short;
+use crate::shim::listeners::short_socket_path;
 use crate::supervisor::Finish;
 
-/// File name in the data directory, and beside the shims' sockets, where the first release looks for it.
+/// The socket's file name. It is bound both in the data directory and in the runtime socket directory, where the first release looks
+/// for it.
 pub(crate) const SOCKET: &str = "agent.sock";
 
-/// A request is a few words.
+/// The longest request that is read; a valid one is a single word.
 const REQUEST_BYTES_MAX: u64 = 256;
 
-/// One line of JSON.
+/// A request to the agent, sent as one line of JSON.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Request {
     /// Exit, leaving runners running.
-    Leave,
+    #[serde(rename = "leave")]
+    Exit,
     /// Stop every runner, then exit.
     StopRunners,
-    /// The same, because the machine is shutting down; every runner's end is reported to the cluster first.
+    /// Stop every runner because the machine is shutting down, report the ends to the cluster, then exit.
     Shutdown,
 }
 
@@ -39,13 +42,14 @@ pub(crate) struct Control {
 }
 
 impl Control {
-    /// Binds in each of `places`, replacing a dead agent's socket; the data directory's lock proves that it is dead.
+    /// Binds a socket in each of `dirs`, replacing any that is there. The caller holds the data directory's lock, so such a socket is a
+    /// dead agent's.
     ///
     /// # Errors
-    /// File system errors, if no place can be bound.
-    pub(crate) fn bind(places: &[&Path]) -> io::Result<Self> {
-        let bind = |place: &Path| {
-            let (path, _dir) = short(&place.join(SOCKET))?;
+    /// File system errors, if no socket can be bound.
+    pub(crate) fn bind(dirs: &[&Path]) -> io::Result<Self> {
+        let bind = |dir: &Path| {
+            let (path, _dir) = short_socket_path(&dir.join(SOCKET))?;
             match std::fs::remove_file(&path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 _ => {}
@@ -53,10 +57,10 @@ impl Control {
             UnixListener::bind(path)
         };
         let (mut listeners, mut failed) = (Vec::new(), None);
-        for place in places {
-            match bind(place) {
+        for dir in dirs {
+            match bind(dir) {
                 Ok(listener) => listeners.push(listener),
-                // Not every file system has sockets.
+                // Not every file system supports sockets, so one success is enough.
                 Err(error) => failed = Some(error),
             }
         }
@@ -66,19 +70,19 @@ impl Control {
         }
     }
 
-    /// Serves every place.
-    pub(crate) fn run(self, inputs: &mpsc::Sender<Input>, leave: &CancellationToken) {
+    /// Starts a task for each socket. A request to exit cancels `exit`; the others are sent to `inputs`.
+    pub(crate) fn run(self, inputs: &mpsc::Sender<Input>, exit: &CancellationToken) {
         for listener in self.listeners {
-            tokio::spawn(accept(listener, inputs.clone(), leave.clone()));
+            tokio::spawn(accept(listener, inputs.clone(), exit.clone()));
         }
     }
 }
 
-async fn accept(listener: UnixListener, inputs: mpsc::Sender<Input>, leave: CancellationToken) {
+async fn accept(listener: UnixListener, inputs: mpsc::Sender<Input>, exit: CancellationToken) {
     loop {
         match listener.accept().await {
             Ok((stream, _)) => {
-                tokio::spawn(serve(stream, inputs.clone(), leave.clone()));
+                tokio::spawn(serve(stream, inputs.clone(), exit.clone()));
             }
             Err(error) => {
                 warn!(%error, "the control socket cannot accept");
@@ -89,7 +93,7 @@ async fn accept(listener: UnixListener, inputs: mpsc::Sender<Input>, leave: Canc
 }
 
 /// Accepts one request and then holds the connection: its closing tells the caller that the agent has exited.
-async fn serve(stream: UnixStream, inputs: mpsc::Sender<Input>, leave: CancellationToken) {
+async fn serve(stream: UnixStream, inputs: mpsc::Sender<Input>, exit: CancellationToken) {
     let allowed = stream
         .peer_cred()
         .is_ok_and(|peer| peer.uid() == 0 || peer.uid() == rustix::process::geteuid().as_raw());
@@ -104,9 +108,9 @@ async fn serve(stream: UnixStream, inputs: mpsc::Sender<Input>, leave: Cancellat
         Err(_) => return,
     };
     match request {
-        Ok(Request::Leave) => {
+        Ok(Request::Exit) => {
             info!("told to exit; runners keep running");
-            leave.cancel();
+            exit.cancel();
         }
         Ok(Request::StopRunners) => {
             info!("told to stop every runner");
@@ -125,15 +129,15 @@ async fn serve(stream: UnixStream, inputs: mpsc::Sender<Input>, leave: Cancellat
     std::future::pending::<()>().await;
 }
 
-/// Sends `request` to the agent that listens in one of `places` and waits until it has exited. False when there is none.
+/// Sends `request` to the agent that listens in one of `dirs`, and waits until it has exited. Returns false when no agent listens.
 ///
 /// # Errors
 /// Socket errors, and the agent's refusal.
-pub(crate) async fn ask(places: &[&Path], request: Request) -> io::Result<bool> {
-    for place in places {
-        let (path, _dir) = short(&place.join(SOCKET))?;
+pub(crate) async fn send_request(dirs: &[&Path], request: Request) -> io::Result<bool> {
+    for dir in dirs {
+        let (path, _dir) = short_socket_path(&dir.join(SOCKET))?;
         match UnixStream::connect(path).await {
-            Ok(stream) => return tell(stream, request).await,
+            Ok(stream) => return send_and_wait(stream, request).await,
             Err(error)
                 if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused) => {}
             Err(error) => return Err(error),
@@ -142,7 +146,7 @@ pub(crate) async fn ask(places: &[&Path], request: Request) -> io::Result<bool> 
     Ok(false)
 }
 
-async fn tell(stream: UnixStream, request: Request) -> io::Result<bool> {
+async fn send_and_wait(stream: UnixStream, request: Request) -> io::Result<bool> {
     let (read, mut write) = stream.into_split();
     let mut line = serde_json::to_vec(&request)?;
     line.push(b'\n');

@@ -1,4 +1,5 @@
-//! The data directory: the paths in it, and the lock that makes one agent its only owner.
+//! The agent's data directory: the paths in it, and the lock that makes one agent its only owner. Each *epoch* (one start of a runner)
+//! has a directory in it, written by its *shim*, the process that owns the runner's terminal and outlives the agent.
 
 use std::fs::{DirBuilder, File};
 use std::io;
@@ -15,14 +16,14 @@ pub(crate) const LOCK: &str = "LOCK";
 /// Marks the directory of an epoch whose end the cluster has acknowledged.
 const ACKNOWLEDGED: &str = "acknowledged";
 
-/// Paths below one agent's data directory. Cheap to clone; touches nothing by itself.
+/// The paths in one agent's data directory. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct DataDir {
     root: PathBuf,
 }
 
 impl DataDir {
-    /// Names a directory without touching it. Relative paths are resolved now, since shims outlive the current working directory.
+    /// Makes `root` absolute, since shims run in another working directory. Does not access the directory.
     ///
     /// # Errors
     /// When the working directory cannot be read.
@@ -53,14 +54,14 @@ impl DataDir {
         self.root.join("agent.json")
     }
 
-    /// `trust.json`: nodes and their keys as the last gateway gave them.
+    /// `trust.json`: the cluster's nodes and their keys, as last received from a node.
     #[must_use]
     pub(crate) fn trust_json(&self) -> PathBuf {
         self.root.join("trust.json")
     }
 
-    /// `sockets`: where this host's sockets are. The process that stops the agent may have another environment, and would look
-    /// elsewhere.
+    /// `sockets`: a file that holds the path of this host's socket directory. `stratavore-agent stop` may run with other environment
+    /// variables than the agent, and could not derive the same path.
     #[must_use]
     pub(crate) fn sockets(&self) -> PathBuf {
         self.root.join("sockets")
@@ -84,7 +85,7 @@ impl DataDir {
         self.root.join("sessions")
     }
 
-    /// Prepared directories that will be moved to `runners/`.
+    /// Spare runner directories, created in advance and moved to `runners/` when needed.
     #[must_use]
     pub(crate) fn dir_pool(&self) -> PathBuf {
         self.root.join("stock")
@@ -96,13 +97,13 @@ impl DataDir {
         self.runners().join(key.to_string())
     }
 
-    /// Marker inside the directory of one epoch.
+    /// The file that marks an epoch whose end the cluster has acknowledged.
     #[must_use]
     pub(crate) fn acknowledged(&self, key: &RunnerKey) -> PathBuf {
         self.runner(key).join(ACKNOWLEDGED)
     }
 
-    /// Takes the lock that a running agent, and `join` and `stop` while they write, hold.
+    /// Locks the data directory. A running agent holds this lock, and so do `join` and `stop` while they write.
     ///
     /// # Errors
     /// [`LockError::Held`] when another process has it.
@@ -112,8 +113,8 @@ impl DataDir {
     }
 }
 
-/// Takes the lock of one host on this machine, beside its sockets: a copy of the data directory has its own lock but names the same
-/// host, and would consider the original's running shims dead.
+/// Locks this host's socket directory. This keeps an agent from running on a copy of the data directory: the copy has a lock of its
+/// own, and its agent would consider the original's running shims dead.
 ///
 /// # Errors
 /// [`LockError::HostHeld`] when another process has it.
@@ -127,7 +128,7 @@ fn take(path: &Path) -> Result<Option<Lock>, LockError> {
     Ok(taken.map(|file| Lock { _file: file }))
 }
 
-/// Held for as long as it lives; the kernel releases it when the process dies.
+/// A lock that is held until this value is dropped or the process dies.
 #[derive(Debug)]
 pub(crate) struct Lock {
     _file: File,
@@ -145,7 +146,7 @@ pub(crate) enum LockError {
 }
 
 impl LockError {
-    /// As a person reads it.
+    /// The error with its exit code and advice, for the user.
     pub(crate) fn failure(&self) -> Failure {
         let held = |path: &Path| format!("{} is held by another process", path.display());
         match self {

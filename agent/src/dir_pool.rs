@@ -1,4 +1,4 @@
-//! A pool of runner directories prepared while idle, so that a start costs one rename.
+//! A pool of spare runner directories. The agent creates them and their files while it is idle, so that a start costs only one rename.
 
 use std::path::{Path, PathBuf};
 
@@ -7,7 +7,7 @@ use tracing::debug;
 use crate::runner;
 use crate::shim::prepared_dir;
 
-/// Directories kept ready: a burst of starts larger than that pays for its own files. Each takes 20 KiB of disk.
+/// How many directories are kept ready, at 20 KiB of disk each. In a larger burst of starts the rest create their own files.
 const DIR_POOL_MAX: usize = 16;
 
 /// The prepared directories, under their own directory on the same file system as the runners.
@@ -15,20 +15,20 @@ const DIR_POOL_MAX: usize = 16;
 pub(crate) struct DirPool {
     root: PathBuf,
     ready: Vec<PathBuf>,
-    /// Names the next one.
-    made: u64,
+    /// How many directories have been created; the count is used as the name of the next.
+    created: u64,
 }
 
 impl DirPool {
     /// Opens the pool at agent startup, which a full disk must not prevent. Removes an earlier agent's leftovers.
     pub(crate) fn open(root: PathBuf) -> Self {
-        if let Err(error) = runner::forget(&root) {
+        if let Err(error) = runner::remove_dir(&root) {
             debug!(%error, "old prepared directories cannot be removed");
         }
-        Self { root, ready: Vec::new(), made: 0 }
+        Self { root, ready: Vec::new(), created: 0 }
     }
 
-    /// Whether another one should be made.
+    /// Whether the pool needs another directory.
     pub(crate) fn is_low(&self) -> bool {
         self.ready.len() < DIR_POOL_MAX
     }
@@ -38,14 +38,14 @@ impl DirPool {
         if !self.is_low() {
             return true;
         }
-        self.made += 1;
-        let dir = self.root.join(self.made.to_string());
+        self.created += 1;
+        let dir = self.root.join(self.created.to_string());
         match std::fs::create_dir_all(&self.root).and_then(|()| prepared_dir::make(&dir)) {
             Ok(()) => self.ready.push(dir),
             Err(error) => {
                 debug!(%error, "cannot prepare a runner directory in advance");
-                // What is left of it is removed at the next start at the latest.
-                drop(runner::forget(&dir));
+                // If this fails too, the next agent startup removes the incomplete directory.
+                drop(runner::remove_dir(&dir));
                 return false;
             }
         }
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_fills_up_to_its_bound_and_gives_each_once() {
+    fn the_pool_fills_up_to_its_limit_and_hands_out_each_directory_once() {
         let temp = tempfile::tempdir().unwrap();
         let mut dir_pool = DirPool::open(temp.path().join("stock"));
         assert!(!dir_pool.take(&temp.path().join("a")), "nothing is ready");
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_at_the_destination_stays() {
+    fn an_existing_destination_is_not_overwritten() {
         let temp = tempfile::tempdir().unwrap();
         let mut dir_pool = DirPool::open(temp.path().join("stock"));
         assert!(dir_pool.fill());

@@ -1,4 +1,5 @@
-//! Watches free space under the data directory: decides when no new runner may start, and keeps a reserve for essential writes.
+//! Watches the free space under the data directory. When it is low (*disk pressure*), the disk counts as full and no new runner starts.
+//! A *reserve* file is kept, and deleted when an essential write fails for lack of space.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -8,16 +9,17 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use tracing::{info, warn};
 
-/// The reserve, freed when the disk is full so that ends and intents can still be recorded: 16 MiB hold thousands.
+/// The size of the reserve: 16 MiB hold thousands of runner directories and exit records.
 const RESERVE_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// On a small file system the reserve takes at most this fraction of it.
-const RESERVE_PART: u64 = 16;
+/// On a small file system the reserve is at most its size divided by this.
+const RESERVE_DIVISOR: u64 = 16;
 
-/// Below this, or below [`PRESSURE_PART`] of the file system, nothing new starts. 256 MiB hold four full output logs.
+/// Pressure begins when less than this is free (256 MiB hold four full output logs), or less than the file system's size divided by
+/// [`PRESSURE_DIVISOR`] if that is smaller.
 const PRESSURE_BYTES_MAX: u64 = 256 * 1024 * 1024;
-const PRESSURE_PART: u64 = 20;
+const PRESSURE_DIVISOR: u64 = 20;
 
-/// Pressure ends only at this multiple of the bound, so that a host on the edge does not flap.
+/// Pressure ends only when this percentage of the threshold is free, so that a host near the threshold does not flap.
 const RELIEF_PERCENT: u64 = 150;
 
 /// Watches one file system.
@@ -28,7 +30,7 @@ pub(crate) struct Disk {
     full: bool,
 }
 
-/// One sample of its space, in bytes.
+/// The free and total space of a file system, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Space {
     pub available: u64,
@@ -42,7 +44,7 @@ impl Disk {
         Self { dir: dir.to_owned(), reserve: dir.join("reserve"), full: false }
     }
 
-    /// Bytes now.
+    /// Measures the file system.
     ///
     /// # Errors
     /// Those of `statvfs`.
@@ -54,8 +56,8 @@ impl Disk {
         })
     }
 
-    /// Checks again: true while the disk counts as full. Keeps the reserve while there is space for it and frees it under pressure. If
-    /// the file system cannot be queried, the previous result stands.
+    /// Measures the disk and returns whether it counts as full. Creates the reserve if it is missing and there is space. If the file
+    /// system cannot be queried, the previous result stands.
     pub(crate) fn check(&mut self) -> bool {
         let space = match self.space() {
             Ok(space) => space,
@@ -90,8 +92,9 @@ impl Disk {
 
     /// Bytes to free to end the pressure; 0 without pressure, or when the file system cannot be queried.
     #[must_use]
+    // RENAME: bytes_to_free
     pub(crate) fn lacks(&self) -> u64 {
-        self.space().map_or(0, |space| lacking(space, self.reserved()))
+        self.space().map_or(0, |space| shortfall(space, self.reserved()))
     }
 
     fn reserved(&self) -> u64 {
@@ -99,7 +102,7 @@ impl Disk {
     }
 
     fn refill(&self, space: Space) {
-        let bytes = RESERVE_BYTES_MAX.min(space.total / RESERVE_PART);
+        let bytes = RESERVE_BYTES_MAX.min(space.total / RESERVE_DIVISOR);
         match allocate(&self.reserve, bytes) {
             Ok(()) => info!(bytes, "disk reserve in place"),
             Err(error) => {
@@ -116,33 +119,34 @@ fn allocate(path: &Path, bytes: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// The reserve counts as free: freeing it must not look like relief.
+/// Whether the disk counts as full. The space of a deleted reserve does not count as free, so deleting the reserve does not end the
+/// pressure.
 fn is_full(space: Space, reserved: u64, was_full: bool) -> bool {
-    let (free, bound) = (free(space, reserved), bound(space));
-    free < if was_full { relief(bound) } else { bound }
+    let (free, threshold) = (free(space, reserved), threshold(space));
+    free < if was_full { relief_threshold(threshold) } else { threshold }
 }
 
 fn free(space: Space, reserved: u64) -> u64 {
-    let missing = RESERVE_BYTES_MAX.min(space.total / RESERVE_PART).saturating_sub(reserved);
+    let missing = RESERVE_BYTES_MAX.min(space.total / RESERVE_DIVISOR).saturating_sub(reserved);
     space.available.saturating_sub(missing)
 }
 
-fn bound(space: Space) -> u64 {
-    PRESSURE_BYTES_MAX.min(space.total / PRESSURE_PART)
+fn threshold(space: Space) -> u64 {
+    PRESSURE_BYTES_MAX.min(space.total / PRESSURE_DIVISOR)
 }
 
-const fn relief(bound: u64) -> u64 {
-    bound / 100 * RELIEF_PERCENT
+const fn relief_threshold(threshold: u64) -> u64 {
+    threshold / 100 * RELIEF_PERCENT
 }
 
-/// Bytes to be freed until the pressure ends; 0 while there is none.
-fn lacking(space: Space, reserved: u64) -> u64 {
-    let (free, bound) = (free(space, reserved), bound(space));
-    // One more than the relief threshold, which itself still counts as full.
-    if free < bound { relief(bound).saturating_sub(free).saturating_add(1) } else { 0 }
+/// How many bytes must be freed to end the pressure; 0 while there is none.
+fn shortfall(space: Space, reserved: u64) -> u64 {
+    let (free, threshold) = (free(space, reserved), threshold(space));
+    // One extra byte keeps the result above 0.
+    if free < threshold { relief_threshold(threshold).saturating_sub(free).saturating_add(1) } else { 0 }
 }
 
-/// True for errors that free space would cure.
+/// Whether the error was caused by a full disk or an exceeded disk quota.
 #[must_use]
 pub(crate) fn is_no_space(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
@@ -158,20 +162,20 @@ mod tests {
     fn pressure_has_hysteresis_and_counts_the_reserve_once() {
         let total = 1000 * MIB;
         let at = |available| Space { available: available * MIB, total };
-        // The bound is 50 MiB, the reserve 16.
+        // The threshold is 50 MiB, and the reserve 16 MiB.
         assert!(!is_full(at(51), 16 * MIB, false));
         assert!(is_full(at(49), 16 * MIB, false));
         assert!(is_full(at(60), 0, false), "space for the missing reserve does not count");
         assert!(is_full(at(60), 16 * MIB, true));
         assert!(!is_full(at(80), 16 * MIB, true));
-        assert_eq!(lacking(at(51), 16 * MIB), 0);
+        assert_eq!(shortfall(at(51), 16 * MIB), 0);
         let space = at(49);
-        let freed = Space { available: space.available + lacking(space, 16 * MIB), ..space };
+        let freed = Space { available: space.available + shortfall(space, 16 * MIB), ..space };
         assert!(!is_full(freed, 16 * MIB, true), "so much is enough");
     }
 
     #[test]
-    fn the_reserve_is_made_when_there_is_room_and_freed_on_demand() {
+    fn the_reserve_is_created_when_there_is_space_and_freed_on_demand() {
         let temp = tempfile::tempdir().unwrap();
         let mut disk = Disk::new(temp.path());
         if disk.check() {

@@ -1,17 +1,19 @@
-//! The identifier of one start: runner and epoch (P2), as used in directories, sockets, reports and commands.
+//! Identifies one start of a runner, which is called an *epoch*. An epoch is named by the position of the Raft log entry that placed
+//! the runner (rule P2 in docs/protocol.md). Directories, sockets, reports and commands all use the pair of runner id and epoch.
 
 use std::fmt;
 use std::str::FromStr;
 
 use stratavore_proto::v1;
 
-/// Length of a runner id in characters: Crockford base32, chosen by the API node.
+/// The length of a runner id in characters. The node that accepts the launch chooses the id.
 pub const RUNNER_ID_CHARS: usize = 10;
 
 /// Alphabet of runner ids (Crockford base32, lower case).
 const ID_ALPHABET: &str = "0123456789abcdefghjkmnpqrstvwxyz";
 
-/// (incarnation of the cluster, log index), compared lexicographically (P1). Also used for state indexes.
+/// A position in the Raft log: either an epoch, or the index of a version of the cluster's state. The `incarnation` is a number that
+/// each restore or forced recovery of the cluster raises; positions are compared by it first (rule P1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Epoch {
     pub incarnation: u64,
@@ -25,7 +27,7 @@ impl Epoch {
         Self { incarnation, index }
     }
 
-    /// The position just below, within the incarnation (index 0 stays 0).
+    /// The previous position in the same incarnation (index 0 stays 0).
     #[must_use]
     pub const fn before(self) -> Self {
         Self { incarnation: self.incarnation, index: self.index.saturating_sub(1) }
@@ -48,7 +50,8 @@ impl FromStr for Epoch {
     }
 }
 
-/// Digits only: other forms that `u64::from_str` accepts (`+1`, `007`) must not give one directory a second spelling.
+/// Parses a number in its canonical form only. Other forms that `u64::from_str` accepts (`+1`, `007`) would give one directory a second
+/// name.
 fn number(text: &str) -> Option<u64> {
     let canonical = text.bytes().all(|b| b.is_ascii_digit()) && (text.len() == 1 || !text.starts_with('0'));
     if canonical { text.parse().ok() } else { None }
@@ -87,7 +90,7 @@ impl RunnerKey {
         }
     }
 
-    /// From wire fields; an absent epoch is refused.
+    /// Builds a key from the fields of a protobuf message.
     ///
     /// # Errors
     /// As [`RunnerKey::new`], and [`KeyError::Epoch`] when the epoch is absent.
@@ -102,7 +105,7 @@ impl RunnerKey {
         &self.runner
     }
 
-    /// Which of its starts.
+    /// Which start of the runner this is.
     #[must_use]
     pub const fn epoch(&self) -> Epoch {
         self.epoch

@@ -2,7 +2,7 @@
 
 use stratavore_settings::failure;
 
-/// Exit codes of the agent's program; 0 is success, and those up to 8 mean the same as in the CLI.
+/// The exit codes of failures. Those up to 8 mean the same as in the `stratavore` command line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Code {
     /// Anything without a code of its own.
@@ -17,7 +17,7 @@ pub(crate) enum Code {
     Unreachable = 7,
     /// Not done in time.
     Timeout = 8,
-    /// The cluster removed this host: every runner is stopped, and starting again is pointless (P18).
+    /// The cluster removed this host. Every runner is stopped, and restarting the agent is pointless (rule P18 in docs/protocol.md).
     Removed = 20,
 }
 

@@ -1,4 +1,4 @@
-//! Facts and load of this machine, read from /proc.
+//! Reads this machine's fixed properties (its *facts*) and its current load, mostly from /proc, for the agent's reports to the cluster.
 
 use std::fs;
 use std::path::Path;
@@ -7,7 +7,7 @@ use stratavore_proto::v1;
 
 use crate::disk::Disk;
 
-/// Identifies this boot; a new id proves that nothing from the previous boot still runs (P8).
+/// Identifies this boot; a new id proves that nothing from the previous boot still runs (rule P8 in docs/protocol.md).
 #[must_use]
 pub(crate) fn boot_id() -> String {
     fs::read_to_string("/proc/sys/kernel/random/boot_id")
@@ -15,7 +15,8 @@ pub(crate) fn boot_id() -> String {
         .unwrap_or_default()
 }
 
-/// What placement may count on. `features` and `fence` are what the runner layer can enforce here.
+/// The facts that the scheduler uses. `slots` is how many runners may run at once, `features` names this host's abilities, and `fence`
+/// names its means of killing all processes of a runner.
 #[must_use]
 pub(crate) fn facts(slots: u32, memory_bytes: u64, features: Vec<String>, fence: &str) -> v1::HostFacts {
     let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
@@ -38,19 +39,19 @@ pub(crate) struct Load {
     pub disk_available_bytes: u64,
 }
 
-/// Samples now; `dir` names the file system of the data directory.
+/// Measures the load. The free disk space is that of the file system that holds `dir`.
 #[must_use]
 pub(crate) fn load(dir: &Path) -> Load {
     let load1 = fs::read_to_string("/proc/loadavg").unwrap_or_default();
     Load {
-        load1_milli: load1.split_whitespace().next().and_then(milli).unwrap_or(0),
+        load1_milli: load1.split_whitespace().next().and_then(parse_thousandths).unwrap_or(0),
         memory_available_bytes: meminfo_bytes("MemAvailable:"),
         disk_available_bytes: Disk::new(dir).space().map_or(0, |space| space.available),
     }
 }
 
-/// `1.25` as 1250, without floating point.
-fn milli(text: &str) -> Option<u32> {
+/// Parses a decimal number into thousandths (`1.25` gives 1250), without floating point.
+fn parse_thousandths(text: &str) -> Option<u32> {
     let (whole, part) = text.split_once('.')?;
     let part: String = part.chars().chain("000".chars()).take(3).collect();
     whole.parse::<u32>().ok()?.checked_mul(1000)?.checked_add(part.parse().ok()?)
@@ -78,8 +79,8 @@ mod tests {
 
     #[test]
     fn load_averages_become_thousandths() {
-        assert_eq!(milli("1.25"), Some(1250));
-        assert_eq!(milli("0.07"), Some(70));
-        assert_eq!(milli("x"), None);
+        assert_eq!(parse_thousandths("1.25"), Some(1250));
+        assert_eq!(parse_thousandths("0.07"), Some(70));
+        assert_eq!(parse_thousandths("x"), None);
     }
 }

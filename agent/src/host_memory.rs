@@ -1,5 +1,8 @@
 //! Measures this host's total and available memory, and sets which processes the kernel kills if it runs out. A host's memory is that of
 //! the machine, or less where a control group around the agent or its runners has a limit.
+//!
+//! The *reserve* is the memory that should stay available, configured as a percentage. Below it the agent *parks* sessions: it stops
+//! them so that they can resume later. A *score* is a process's `oom_score_adj`; the kernel kills processes with higher scores first.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,16 +11,19 @@ use stratavore_proto::v1;
 
 use crate::host::meminfo_bytes;
 
-/// One per cent of the reserve is this much at most: a large machine needs no larger margin for the same builds.
-const PER_CENT_BYTES_MAX: u64 = 200 << 20;
+/// The most bytes that one percent of reserve amounts to: a large machine needs no larger margin for the same builds.
+const PERCENT_BYTES_MAX: u64 = 200 << 20;
 
-/// `oom_score_adj` of the agent and of its shims.
-const PROTECTED: i32 = -900;
-/// Score of a plain command of priority 0. Above the 200 that systemd gives to a user's services, the agent's included.
+/// The score of the agent. Its shims, the processes that own the runners' terminals, use the same.
+const AGENT_SCORE: i32 = -900;
+/// The score of a runner of priority 0 that is not a session. It is above the 200 that systemd gives to a user's services, which may
+/// include the agent.
 pub(crate) const COMMAND_SCORE: i32 = 300;
+/// The score of a session of priority 0.
 const SESSION_SCORE: i32 = 500;
+/// How much each level of priority lowers the score.
 const PRIORITY_SCORE: i32 = 10;
-/// Scores of the sessions that are next to be parked.
+/// The scores of the three sessions that would be parked next, in that order.
 pub(crate) const FIRST_SCORES: [i32; 3] = [1000, 850, 700];
 
 /// How short of memory a host is.
@@ -26,13 +32,13 @@ pub(crate) enum Level {
     Enough,
     /// Less than the reserve is available: the host accepts nothing new.
     Low,
-    /// Less than half of it: a session is parked.
+    /// Less than half of the reserve is available: a session is parked.
     Critical,
-    /// Less than a quarter: that session gets no grace period.
+    /// Less than a quarter of the reserve is available: the session is parked without a grace period.
     Exhausted,
 }
 
-/// Of the machine, or of one control group.
+/// The memory of the machine or of one control group, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Memory {
     pub(crate) total: u64,
@@ -42,9 +48,12 @@ pub(crate) struct Memory {
 
 impl Memory {
     pub(crate) fn level(self, reserve_percent: u32) -> Level {
-        let reserve = (self.total / 100).min(PER_CENT_BYTES_MAX) * u64::from(reserve_percent.min(100));
-        let marks = [(4, Level::Exhausted), (2, Level::Critical), (1, Level::Low)];
-        marks.into_iter().find(|(part, _)| self.available < reserve / part).map_or(Level::Enough, |it| it.1)
+        let reserve = (self.total / 100).min(PERCENT_BYTES_MAX) * u64::from(reserve_percent.min(100));
+        let thresholds = [(4, Level::Exhausted), (2, Level::Critical), (1, Level::Low)];
+        thresholds
+            .into_iter()
+            .find(|(divisor, _)| self.available < reserve / divisor)
+            .map_or(Level::Enough, |it| it.1)
     }
 }
 
@@ -55,7 +64,7 @@ pub(crate) struct Gauge {
 }
 
 impl Gauge {
-    /// Of these control groups and all above them.
+    /// A gauge that watches these control groups and all their ancestors.
     pub(crate) fn new<'a>(groups: impl IntoIterator<Item = &'a Path>) -> Self {
         let all = groups.into_iter().flat_map(Path::ancestors);
         let mut groups: Vec<_> =
@@ -65,7 +74,7 @@ impl Gauge {
         Self { groups }
     }
 
-    /// The machine, and each group that has less. Blocks.
+    /// Measures the machine, and each control group whose limit is below the machine's memory. Blocks.
     pub(crate) fn read(&self) -> Vec<Memory> {
         let machine = Memory { total: meminfo_bytes("MemTotal:"), available: meminfo_bytes("MemAvailable:") };
         self.groups.iter().filter_map(|dir| of_group(dir, machine.total)).chain([machine]).collect()
@@ -76,7 +85,7 @@ impl Gauge {
     }
 }
 
-/// None unless it has a limit below `machine`.
+/// The memory of the control group `dir`; `None` unless it has a limit below `machine` bytes.
 fn of_group(dir: &Path, machine: u64) -> Option<Memory> {
     let number = |name: &str| fs::read_to_string(dir.join(name)).ok()?.trim().parse::<u64>().ok();
     let limits = ["memory.max", "memory.high", "memory.limit_in_bytes"];
@@ -91,7 +100,7 @@ fn of_group(dir: &Path, machine: u64) -> Option<Memory> {
     };
     let used = match number("memory.current") {
         Some(current) => current.saturating_sub(sum(&["active_file", "inactive_file", "slab_reclaimable"])),
-        // The usage of v1 holds kernel caches, and does not say how many.
+        // The usage figure of cgroup v1 includes an unknown amount of kernel caches, so it is not used.
         None => sum(&["total_rss", "total_shmem"]),
     };
     Some(Memory { total, available: total.saturating_sub(used) })
@@ -104,23 +113,25 @@ pub(crate) fn oom_counter(group: Option<&Path>) -> PathBuf {
     files.find(|file| file.exists()).unwrap_or_else(|| "/proc/vmstat".into())
 }
 
-/// The `oom_score_adj` that a runner starts with: sessions are killed first, since they resume afterwards, as are low priorities.
+/// The score that a runner starts with. Sessions are killed before other runners, since they can resume; so are runners of low
+/// priority.
 pub(crate) fn score_of(start: &v1::RunnerStart) -> i32 {
-    let goes_on = start.session.as_ref().is_some_and(|session| session.agent != "command");
-    if goes_on { session_score(start.priority) } else { COMMAND_SCORE - start.priority * PRIORITY_SCORE }
+    let can_resume = start.session.as_ref().is_some_and(|session| session.agent != "command");
+    if can_resume { session_score(start.priority) } else { COMMAND_SCORE - start.priority * PRIORITY_SCORE }
 }
 
 pub(crate) const fn session_score(priority: i32) -> i32 {
     SESSION_SCORE - priority * PRIORITY_SCORE
 }
 
-/// Lowering a score needs a capability, and a process may have exited: if it fails, the others' raised scores remain.
+/// Sets a process's score. Errors are ignored: lowering a score needs a capability, and the process may have exited. The raised scores
+/// of other processes still give the right order.
 pub(crate) fn set_score(pid: i32, score: i32) {
     fs::write(format!("/proc/{pid}/oom_score_adj"), score.to_string()).ok();
 }
 
 pub(crate) fn protect_agent() {
-    set_score(rustix::process::getpid().as_raw_pid(), PROTECTED);
+    set_score(rustix::process::getpid().as_raw_pid(), AGENT_SCORE);
 }
 
 #[cfg(test)]
@@ -130,7 +141,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn the_levels_are_parts_of_a_reserve_that_does_not_grow_with_a_large_machine() {
+    fn levels_are_fractions_of_a_reserve_that_is_capped_on_large_machines() {
         let level = |total, available, percent| {
             Memory { total: total * MIB, available: available * MIB }.level(percent)
         };
@@ -142,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_of_v2_above_the_agent_counts_without_its_caches() {
+    fn a_v2_limit_on_a_parent_cgroup_applies_and_caches_count_as_available() {
         let root = tempfile::tempdir().unwrap();
         let own = root.path().join("agent");
         fs::create_dir(&own).unwrap();

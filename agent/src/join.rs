@@ -1,7 +1,8 @@
-//! Makes this host part of a cluster: one token, one call, one key that never leaves the host.
+//! The `join` command, which makes this host part of a cluster. It generates a key that never leaves the host, and exchanges a one-time
+//! token for a certificate.
 //!
-//! The key is on disk before the token is spent, so a retry after a lost answer is the same key and gets the same
-//! answer. `agent.json` is written last: it alone says that the host belongs to a cluster.
+//! The key is on disk before the token is used, so a retry after a lost answer sends the same key and gets the same answer.
+//! `agent.json` is written last: only that file says that the host belongs to a cluster.
 
 use std::path::Path;
 
@@ -18,7 +19,7 @@ use crate::membership::{Gateway, Membership, Trust};
 /// Name of the key and certificate files below `pki/`.
 const CREDENTIALS: &str = "host";
 
-/// Variable with the token, when no file is named.
+/// The environment variable that holds the token when no file is named.
 const TOKEN_VARIABLE: &str = "STRATAVORE_TOKEN";
 
 /// Joins and returns a message about what to run next.
@@ -36,7 +37,7 @@ pub(crate) async fn join(args: args::Join) -> Result<String, Failure> {
     let dir = data_dir(&args.data_dir)?;
     dir.create().map_err(|error| directory_failure(&dir, &error))?;
     let _lock = dir.lock().map_err(|error| error.failure())?;
-    let host_id = if args.again { known_host(&dir, &token)? } else { refuse_second_cluster(&dir)? };
+    let host_id = if args.again { existing_host_id(&dir, &token)? } else { refuse_second_cluster(&dir)? };
     let key = KeyPair::load_or_generate(&dir.pki().join(format!("{CREDENTIALS}.key"))).map_err(|error| {
         Failure::of(Code::Generic, &error, "check the data directory and its permissions")
     })?;
@@ -49,7 +50,7 @@ pub(crate) async fn join(args: args::Join) -> Result<String, Failure> {
     };
     let response = stratavore_join::redeem(&args.server, &token, &request).await.map_err(failure)?;
     let credentials = stratavore_join::credentials(&token, key, &response).map_err(failure)?;
-    let membership = keep(&dir, &args, &credentials, response)?;
+    let membership = store_response(&dir, &args, &credentials, response)?;
     Ok(format!(
         "joined cluster {} as host {} ({})\nrun: stratavore-agent run --data-dir {}",
         membership.cluster_id,
@@ -92,8 +93,8 @@ fn role_name(role: Role) -> &'static str {
     }
 }
 
-/// The id that this host had in the token's cluster, which has forgotten the host through a restore.
-fn known_host(dir: &DataDir, token: &JoinToken) -> Result<String, Failure> {
+/// For `--again`: this host's existing id. The token's cluster no longer knows the host, because it was restored from an older backup.
+fn existing_host_id(dir: &DataDir, token: &JoinToken) -> Result<String, Failure> {
     let found = Membership::load(dir)
         .map_err(|error| Failure::of(Code::Usage, &error, "join without --again: this host is a new one"))?;
     token.check_cluster(&found.cluster_id).map_err(|error| {
@@ -102,7 +103,7 @@ fn known_host(dir: &DataDir, token: &JoinToken) -> Result<String, Failure> {
     Ok(found.host_id)
 }
 
-/// A host belongs to one cluster for the life of its data directory. A new one has no id yet.
+/// Fails if the data directory already belongs to a cluster. Otherwise returns the empty id with which a new host joins.
 fn refuse_second_cluster(dir: &DataDir) -> Result<String, Failure> {
     let found = Membership::find(dir)
         .map_err(|error| Failure::of(Code::Generic, &error, "repair or remove that file"))?;
@@ -122,14 +123,14 @@ fn failure(error: JoinError) -> Failure {
     Failure::saying(code, chain(&error), error.next_step())
 }
 
-fn refused(kind: Kind, reason: &str, message: &str, told: &str) -> Failure {
+fn refused(kind: Kind, reason: &str, message: &str, node_advice: &str) -> Failure {
     let (code, next) = match reason {
         "token_expired" | "token_used" | "token_revoked" | "token_unknown" => {
             (Code::Permission, "create a new token with `stratavore token create --role host`")
         }
         "token_foreign" => (Code::Permission, "check --server: the token was made by another cluster"),
         "token_role" => (Code::Permission, "create one with `stratavore token create --role host`"),
-        // For a new host the API node chooses the id, and retries with another.
+        // This happens only with `--again`: for a new host the node chooses the id itself, and retries if it is taken.
         "id_taken" => (Code::Conflict, "the cluster knows this host: run `stratavore-agent run` with it"),
         "name_taken" | "bad_name" => (Code::Conflict, "join with another --name"),
         _ => match kind {
@@ -143,11 +144,16 @@ fn refused(kind: Kind, reason: &str, message: &str, told: &str) -> Failure {
     } else {
         format!("the join was refused: {reason}")
     };
-    Failure::new(code, error, message, if told.is_empty() || reason == "id_taken" { next } else { told })
+    Failure::new(
+        code,
+        error,
+        message,
+        if node_advice.is_empty() || reason == "id_taken" { next } else { node_advice },
+    )
 }
 
-/// Stores the cluster's response, the membership last.
-fn keep(
+/// Stores the credentials and the cluster's response; `agent.json` is written last.
+fn store_response(
     dir: &DataDir,
     args: &args::Join,
     credentials: &Credentials,
@@ -163,9 +169,9 @@ fn keep(
         nodes: Gateway::of_nodes(&response.nodes),
     };
     let stored = credentials.save(&dir.pki(), CREDENTIALS).map_err(|error| chain(&error));
-    // This host's information about nodes dates from before the restore.
-    let forgotten = || if args.again { Trust::first(&membership).save(dir) } else { Ok(()) };
-    let stored = stored.and_then(|()| forgotten().map_err(|error| chain(&error)));
+    // With `--again`, the stored list of nodes dates from before the cluster's restore, so it is replaced.
+    let reset_trust = || if args.again { Trust::first(&membership).save(dir) } else { Ok(()) };
+    let stored = stored.and_then(|()| reset_trust().map_err(|error| chain(&error)));
     let stored = stored.and_then(|()| membership.save(dir).map_err(|error| chain(&error)));
     stored.map_err(|cause| {
         let next =
@@ -175,7 +181,7 @@ fn keep(
     Ok(membership)
 }
 
-/// The machine's name, as far as it is a legal host name of the cluster; empty lets the cluster choose.
+/// The machine's name, converted to a valid host name for the cluster. If it is empty, the cluster chooses one.
 fn host_name() -> String {
     let name = rustix::system::uname().nodename().to_string_lossy().to_lowercase();
     let first = name.split('.').next().unwrap_or_default();

@@ -1,8 +1,9 @@
-//! Performs all of the agent's own writes about runners, in the order the core decided them.
+//! The *ledger* performs all of the agent's own writes about runners, in the order in which the supervisor decided them. Each batch of
+//! writes shares one fdatasync.
 //!
-//! A prepared directory records the intent to start; a watermark is made durable only when every start ordered up to it has its
-//! directory. So after `kill -9` no ordered start is forgotten, and after a power cut nothing that may have run is started again.
-//! Batches share one fdatasync.
+//! Before a runner starts, the ledger records a *start intent*: it creates the runner's directory. It then syncs the *watermark*, the
+//! highest Raft index for which every requested start has its directory. So after `kill -9` of the agent no requested start is
+//! forgotten, and after a power cut nothing that may have run is started again. An *epoch* is one start of a runner.
 
 use std::fs::{DirBuilder, File};
 use std::io::{self, Write};
@@ -24,56 +25,47 @@ use crate::runner;
 use crate::supervisor::{RunnerEvent, blank_report};
 use crate::watermarks::{WatermarkFile, Watermarks};
 
-/// Record of an epoch that ended without a shim, in its otherwise empty directory.
+/// The exit record of an epoch that ended before it started, in its otherwise empty directory.
 const UNSTARTED_FILE: &str = "unstarted.json";
 
-/// `rev` of such an end: above the 0 of "not started yet".
+/// The revision number of that record. It supersedes revision 0, which the agent reports while a start is pending.
 const UNSTARTED_REV: u64 = 1;
 
-/// One operation; see the effects of the same name.
+/// One write, or other blocking operation.
 #[derive(Debug, Clone)]
 pub(crate) enum Op {
-    Intend {
-        keys: Vec<RunnerKey>,
-        seen: Epoch,
-    },
-    Conclude {
-        key: RunnerKey,
-        state: v1::RunnerState,
-        reason: String,
-    },
-    Acknowledge {
-        key: RunnerKey,
-    },
-    Discard {
-        key: RunnerKey,
-    },
-    /// Increment the connection number and make it durable before it is used (P14). Numbers up to `above` were used before the data
-    /// directory was rolled back.
-    NextConnection {
-        above: u64,
-    },
+    /// Create the directories of `keys`, and raise the watermark towards `seen`.
+    RecordIntents { keys: Vec<RunnerKey>, seen: Epoch },
+    /// Record that an epoch ended without having started.
+    EndUnstarted { key: RunnerKey, state: v1::RunnerState, reason: String },
+    /// Mark that the cluster has acknowledged the end of an epoch.
+    Acknowledge { key: RunnerKey },
+    /// Remove the directory of a cancelled start.
+    Discard { key: RunnerKey },
+    /// Increment the number that identifies the agent's next connection to a node, and sync it before it is used (rule P14 in
+    /// docs/protocol.md). The result is greater than `above`, the highest number that the cluster is known to have seen.
+    NextConnection { above: u64 },
     /// Check the free space again.
     CheckDisk,
-    /// Prepare one directory for a future start.
+    /// Create one spare directory for a future start.
     RefillDirPool,
 }
 
-/// What a batch did.
+/// The result of a batch.
 #[derive(Debug, Default)]
-pub(crate) struct Done {
+pub(crate) struct BatchResult {
     pub(crate) events: Vec<(RunnerKey, RunnerEvent)>,
     /// Operations that failed and must be retried.
-    pub(crate) again: Vec<Op>,
+    pub(crate) retries: Vec<Op>,
     /// Set when the batch checked the disk, or ran out of space.
     pub(crate) disk_full: Option<bool>,
-    /// The number asked for; the error is for the log.
+    /// The result of [`Op::NextConnection`], if the batch had one.
     pub(crate) connection: Option<io::Result<u64>>,
-    /// Another directory should be prepared when there is time.
+    /// Whether another spare directory should be created when there is time.
     pub(crate) dir_pool_low: bool,
 }
 
-/// Owner of the files; one batch at a time.
+/// Owns the files, and runs one batch at a time.
 #[derive(Debug)]
 pub(crate) struct Ledger {
     dir: DataDir,
@@ -103,36 +95,38 @@ impl Ledger {
         Ok(Self { dir, seen, disk, dir_pool, missing_intents: MissingIntents::default() })
     }
 
-    /// What is durable now.
+    /// The watermarks that are on disk.
     pub(crate) fn seen(&self) -> Watermarks {
         self.seen.value()
     }
 
     /// Executes a batch in order, with one fdatasync for all watermark updates.
-    pub(crate) fn run(&mut self, ops: Vec<Op>) -> Done {
-        let mut done = Done::default();
+    pub(crate) fn run(&mut self, ops: Vec<Op>) -> BatchResult {
+        let mut result = BatchResult::default();
         let mut intended = Vec::new();
         let mut seen = self.seen.value().index;
         let mut refilling = true;
         for op in ops {
             match op {
-                Op::Intend { keys, seen: ordered } => {
-                    seen = seen.max(ordered);
+                Op::RecordIntents { keys, seen: requested } => {
+                    seen = seen.max(requested);
                     for key in keys {
-                        self.intend(key, &mut intended, &mut done);
+                        self.create_intent_dir(key, &mut intended, &mut result);
                     }
                 }
-                Op::Conclude { key, state, reason } => self.conclude(key, state, reason, &mut done),
+                Op::EndUnstarted { key, state, reason } => {
+                    self.end_unstarted(key, state, reason, &mut result)
+                }
                 Op::Acknowledge { key } => self.acknowledge(&key),
                 Op::Discard { key } => self.discard(&key),
-                Op::NextConnection { above } => done.connection = Some(self.next_connection(above)),
-                Op::CheckDisk => done.disk_full = Some(self.disk.check()),
+                Op::NextConnection { above } => result.connection = Some(self.next_connection(above)),
+                Op::CheckDisk => result.disk_full = Some(self.disk.check()),
                 Op::RefillDirPool => refilling = self.dir_pool.fill(),
             }
         }
-        done.dir_pool_low = refilling && self.dir_pool.is_low();
-        self.save_seen(seen, intended, &mut done);
-        done
+        result.dir_pool_low = refilling && self.dir_pool.is_low();
+        self.save_seen(seen, intended, &mut result);
+        result
     }
 
     fn next_connection(&mut self, above: u64) -> io::Result<u64> {
@@ -142,10 +136,10 @@ impl Ledger {
         Ok(connection)
     }
 
-    fn intend(&mut self, key: RunnerKey, intended: &mut Vec<RunnerKey>, done: &mut Done) {
+    fn create_intent_dir(&mut self, key: RunnerKey, intended: &mut Vec<RunnerKey>, result: &mut BatchResult) {
         let path = self.dir.runner(&key);
         let made =
-            if self.dir_pool.take(&path) { Ok(()) } else { self.with_reserve(done, || make_dir(&path)) };
+            if self.dir_pool.take(&path) { Ok(()) } else { self.with_reserve(result, || make_dir(&path)) };
         match made {
             Ok(()) => {
                 self.missing_intents.settle(&key);
@@ -154,12 +148,12 @@ impl Ledger {
             Err(error) => {
                 self.missing_intents.mark_missing(&key);
                 let cause = cause(&error, "the runner's directory cannot be made");
-                done.events.push((key, RunnerEvent::IntentFailed { cause }));
+                result.events.push((key, RunnerEvent::IntentFailed { cause }));
             }
         }
     }
 
-    fn save_seen(&mut self, seen: Epoch, intended: Vec<RunnerKey>, done: &mut Done) {
+    fn save_seen(&mut self, seen: Epoch, intended: Vec<RunnerKey>, result: &mut BatchResult) {
         let index = self.missing_intents.durable(seen);
         let value = self.seen.value();
         let saved = if index > value.index { self.seen.save(Watermarks { index, ..value }) } else { Ok(()) };
@@ -170,59 +164,70 @@ impl Ledger {
         for key in intended {
             let event = match &saved {
                 Ok(()) => self.missing_intents.made(&key, durable),
-                Err(error) => {
-                    RunnerEvent::IntentFailed { cause: cause(error, "the order cannot be made durable") }
-                }
+                Err(error) => RunnerEvent::IntentFailed {
+                    cause: cause(error, "the start request cannot be synced to disk"),
+                },
             };
-            done.events.push((key, event));
+            result.events.push((key, event));
         }
     }
 
-    fn conclude(&mut self, key: RunnerKey, state: v1::RunnerState, reason: String, done: &mut Done) {
+    fn end_unstarted(
+        &mut self,
+        key: RunnerKey,
+        state: v1::RunnerState,
+        reason: String,
+        result: &mut BatchResult,
+    ) {
         let path = self.dir.runner(&key);
         let record =
             Unstarted { state: state.as_str_name().to_owned(), reason, ended_at_unix_ms: clock::unix_ms() };
-        match self.with_reserve(done, || make_dir(&path).and_then(|()| write_record(&path, &record))) {
+        match self.with_reserve(result, || make_dir(&path).and_then(|()| write_record(&path, &record))) {
             Ok(()) => {
                 self.missing_intents.settle(&key);
-                done.events.push((key.clone(), RunnerEvent::Concluded(report_of(&key, &record))));
+                result.events.push((key.clone(), RunnerEvent::Concluded(report_of(&key, &record))));
             }
             Err(error) => {
                 warn!(runner = %key, %error, "the end of a runner that never started cannot be recorded yet");
                 self.missing_intents.mark_missing(&key);
-                done.again.push(Op::Conclude { key, state, reason: record.reason });
+                result.retries.push(Op::EndUnstarted { key, state, reason: record.reason });
             }
         }
     }
 
-    /// Losing the marker only makes the end be reported once more.
+    /// Writes the marker without syncing it: if it is lost, the end is only reported once more.
     fn acknowledge(&mut self, key: &RunnerKey) {
-        if let Err(error) = std::fs::write(self.dir.acknowledged(key), retention::stamp()) {
+        if let Err(error) = std::fs::write(self.dir.acknowledged(key), retention::marker_content()) {
             warn!(runner = %key, %error, "the acknowledged end cannot be marked; it will be reported again after a restart");
         }
     }
 
     fn discard(&mut self, key: &RunnerKey) {
         self.missing_intents.settle(key);
-        if let Err(error) = runner::forget(&self.dir.runner(key)) {
+        if let Err(error) = runner::remove_dir(&self.dir.runner(key)) {
             warn!(runner = %key, %error, "the directory of a cancelled start cannot be removed");
         }
     }
 
-    /// Tries again once after freeing the reserve.
-    fn with_reserve(&mut self, done: &mut Done, mut write: impl FnMut() -> io::Result<()>) -> io::Result<()> {
+    /// Runs `write`. If the disk is full, this deletes the file that reserves space for that case, and tries once more.
+    fn with_reserve(
+        &mut self,
+        result: &mut BatchResult,
+        mut write: impl FnMut() -> io::Result<()>,
+    ) -> io::Result<()> {
         match write() {
             Err(error) if is_no_space(&error) => {
-                done.disk_full = Some(true);
+                result.disk_full = Some(true);
                 if self.disk.release() { write() } else { Err(error) }
             }
-            result => result,
+            other => other,
         }
     }
 }
 
-/// The end of an epoch that never started, if its directory records one. A torn record counts as none: the start request stands and is
-/// executed again.
+/// The report about an epoch that never started, if its directory has such a record. A torn record counts as none, so the cluster's
+/// request is executed again.
+// RENAME: read_unstarted_exit
 pub(crate) fn unstarted(dir: &DataDir, key: &RunnerKey) -> Option<v1::Observation> {
     let bytes = std::fs::read(dir.runner(key).join(UNSTARTED_FILE)).ok()?;
     let record: Unstarted = serde_json::from_slice(&bytes).ok()?;
@@ -240,7 +245,7 @@ fn report_of(key: &RunnerKey, record: &Unstarted) -> v1::Observation {
     }
 }
 
-/// The word before the colon: `start_failed: cause`.
+/// The reason code: `start_failed` in `start_failed: cause`.
 fn code_of(reason: &str) -> &str {
     reason.split_once(':').map_or(reason, |(code, _)| code)
 }
@@ -248,7 +253,7 @@ fn code_of(reason: &str) -> &str {
 fn make_dir(path: &Path) -> io::Result<()> {
     match DirBuilder::new().mode(0o700).create(path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-        result => result,
+        other => other,
     }
 }
 
@@ -285,51 +290,51 @@ mod tests {
     #[test]
     fn an_intent_is_a_directory_and_a_durable_index() {
         let (_temp, mut ledger) = ledger();
-        let done = ledger.run(vec![Op::Intend { keys: vec![key(5)], seen: Epoch::new(1, 7) }]);
-        assert_eq!(done.events, vec![(key(5), RunnerEvent::Intended)]);
+        let result = ledger.run(vec![Op::RecordIntents { keys: vec![key(5)], seen: Epoch::new(1, 7) }]);
+        assert_eq!(result.events, vec![(key(5), RunnerEvent::Intended)]);
         assert!(ledger.dir.runner(&key(5)).is_dir());
         assert_eq!(WatermarkFile::open(ledger.dir.root()).unwrap().value().index, Epoch::new(1, 7));
     }
 
     #[test]
-    fn what_was_seen_stays_below_a_start_without_directory() {
+    fn the_watermark_stays_below_a_start_without_a_directory() {
         let (_temp, mut ledger) = ledger();
-        // A missing parent stands for a failing file system.
+        // Removing the parent directory simulates a failing file system.
         let runners = ledger.dir.runners();
         std::fs::remove_dir(&runners).unwrap();
-        let done = ledger.run(vec![Op::Intend { keys: vec![key(5)], seen: Epoch::new(1, 7) }]);
-        assert!(matches!(done.events[..], [(_, RunnerEvent::IntentFailed { .. })]));
-        ledger.run(vec![Op::Intend { keys: vec![], seen: Epoch::new(1, 9) }]);
+        let result = ledger.run(vec![Op::RecordIntents { keys: vec![key(5)], seen: Epoch::new(1, 7) }]);
+        assert!(matches!(result.events[..], [(_, RunnerEvent::IntentFailed { .. })]));
+        ledger.run(vec![Op::RecordIntents { keys: vec![], seen: Epoch::new(1, 9) }]);
         assert_eq!(ledger.seen().index, Epoch::new(1, 4));
         std::fs::create_dir(&runners).unwrap();
-        ledger.run(vec![Op::Intend { keys: vec![key(5)], seen: Epoch::new(1, 9) }]);
+        ledger.run(vec![Op::RecordIntents { keys: vec![key(5)], seen: Epoch::new(1, 9) }]);
         assert_eq!(ledger.seen().index, Epoch::new(1, 9));
     }
 
     #[test]
-    fn p14_what_was_seen_stays_below_an_end_that_is_not_recorded() {
+    fn p14_the_watermark_stays_below_an_end_that_is_not_recorded() {
         let (_temp, mut ledger) = ledger();
         let runners = ledger.dir.runners();
         std::fs::remove_dir(&runners).unwrap();
-        let conclude =
-            Op::Conclude { key: key(5), state: v1::RunnerState::Terminated, reason: "stopped".into() };
-        let seen = |index| Op::Intend { keys: vec![], seen: Epoch::new(1, index) };
-        let done = ledger.run(vec![conclude, seen(7)]);
+        let end_unstarted =
+            Op::EndUnstarted { key: key(5), state: v1::RunnerState::Terminated, reason: "stopped".into() };
+        let seen = |index| Op::RecordIntents { keys: vec![], seen: Epoch::new(1, index) };
+        let result = ledger.run(vec![end_unstarted, seen(7)]);
         // An agent that restarts now must be sent the start again, and treat it as new.
         assert_eq!(ledger.seen().index, Epoch::new(1, 4));
         std::fs::create_dir(&runners).unwrap();
-        ledger.run(done.again);
+        ledger.run(result.retries);
         ledger.run(vec![seen(9)]);
         assert_eq!(ledger.seen().index, Epoch::new(1, 9));
     }
 
     #[test]
-    fn a_concluded_epoch_is_found_again() {
+    fn the_end_of_an_unstarted_epoch_can_be_read_back() {
         let (_temp, mut ledger) = ledger();
         let state = v1::RunnerState::Terminated;
-        let done = ledger.run(vec![Op::Conclude { key: key(5), state, reason: "stopped".into() }]);
+        let result = ledger.run(vec![Op::EndUnstarted { key: key(5), state, reason: "stopped".into() }]);
         let report = unstarted(&ledger.dir, &key(5)).unwrap();
-        assert_eq!(done.events, vec![(key(5), RunnerEvent::Concluded(report.clone()))]);
+        assert_eq!(result.events, vec![(key(5), RunnerEvent::Concluded(report.clone()))]);
         assert_eq!((report.state(), report.reason.as_str(), report.rev), (state, "stopped", UNSTARTED_REV));
     }
 
@@ -338,8 +343,8 @@ mod tests {
         let (temp, mut ledger) = ledger();
         assert_eq!(ledger.run(vec![Op::NextConnection { above: 0 }]).connection.unwrap().unwrap(), 1);
         drop(ledger);
-        let mut again = Ledger::open(DataDir::new(temp.path()).unwrap()).unwrap();
-        assert_eq!(again.run(vec![Op::NextConnection { above: 0 }]).connection.unwrap().unwrap(), 2);
-        assert_eq!(again.run(vec![Op::NextConnection { above: 16 }]).connection.unwrap().unwrap(), 17);
+        let mut reopened = Ledger::open(DataDir::new(temp.path()).unwrap()).unwrap();
+        assert_eq!(reopened.run(vec![Op::NextConnection { above: 0 }]).connection.unwrap().unwrap(), 2);
+        assert_eq!(reopened.run(vec![Op::NextConnection { above: 16 }]).connection.unwrap().unwrap(), 17);
     }
 }

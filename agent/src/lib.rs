@@ -1,8 +1,9 @@
-//! One agent per host: supervises runners through their shims, and applies the cluster's desired state. Knows the wire protocol
-//! (`proto`) and nothing of the replicated state.
+//! The agent, `stratavore-agent`. One runs on each host, and starts and stops runners as the cluster requests. It depends on the wire
+//! protocol (`proto`) and knows nothing of the replicated state.
 //!
-//! Three parts: [`shim`] keeps one runner and outlives everything else; [`runner`] starts, adopts and talks to shims;
-//! [`supervisor`] decides, without any I/O. The rest is a thin shell around the last two.
+//! It has three main parts. A [`shim`] is a process that owns one runner's terminal and outlives the agent. [`runner`] starts shims,
+//! reconnects to them and sends them requests. [`supervisor`] decides what to start and stop, without any I/O. [`sessions`] manages the
+//! files of coding-agent sessions, and the other modules connect these parts to the disk and the network.
 
 mod account;
 mod adopt;

@@ -1,4 +1,8 @@
-//! Which cluster this host belongs to, and how to reach it.
+//! The files that say which cluster this host belongs to (`agent.json`) and which nodes it may connect to (`trust.json`, the *trust
+//! bundle*).
+//!
+//! A *gateway* is a node that accepts agents' connections, and a *welcome* is the message with which it accepts one. The cluster's
+//! *incarnation* is a number that each restore or forced recovery raises.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -11,7 +15,7 @@ use stratavore_proto::v1;
 
 use crate::data_dir::DataDir;
 
-/// `agent.json`: written once, as the last act of a join.
+/// The contents of `agent.json`, which is written as the last step of a join.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Membership {
@@ -29,18 +33,20 @@ pub(crate) struct Membership {
 #[serde(deny_unknown_fields)]
 pub(crate) struct Gateway {
     pub(crate) id: u64,
-    /// HOST:PORT, UDP.
+    /// The node's QUIC address, as HOST:PORT.
     pub(crate) quic: String,
 }
 
-/// `trust.json`: the last bundle that a gateway gave (P18). Losing it falls back to any node of the cluster's CA.
+/// The contents of `trust.json`: the nodes and keys that a gateway sent last (rule P18 in docs/protocol.md). Without this file the
+/// agent accepts any node that the cluster's CA has certified.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Trust {
     pub(crate) nodes: Vec<Gateway>,
     /// Key hashes of registered nodes, in base32.
     pub(crate) trusted: Vec<String>,
-    /// P1: number and nonce of the incarnation that was followed last; 0 and empty before the first.
+    /// The number and, below, the random nonce of the incarnation that this host last connected to; 0 and empty before the first
+    /// connection (rule P1).
     #[serde(default)]
     pub(crate) incarnation: u64,
     #[serde(default)]
@@ -97,15 +103,16 @@ impl Membership {
 }
 
 impl Trust {
-    /// The stored bundle, else what the join gave.
+    /// The stored bundle, or else [`Self::first`].
     pub(crate) fn load(dir: &DataDir, membership: &Membership) -> Result<Self, MembershipError> {
         let stored = read_json(&dir.trust_json())?;
         Ok(stored.unwrap_or_else(|| Self::first(membership)))
     }
 
-    /// The bundle from the join, in any order, so the hosts spread out on their own until a welcome assigns their order.
+    /// The initial bundle, with the nodes that the join returned. Each host orders them differently, so that hosts spread over the
+    /// nodes until a welcome assigns an order.
     pub(crate) fn first(membership: &Membership) -> Self {
-        Self { nodes: spread(&membership.host_id, &membership.nodes), ..Self::default() }
+        Self { nodes: rendezvous_order(&membership.host_id, &membership.nodes), ..Self::default() }
     }
 
     /// Applies a welcome or an update; empty lists keep the known values.
@@ -126,7 +133,8 @@ impl Trust {
         Self { incarnation: welcome.incarnation, nonce, ..self.updated(&welcome.nodes, &welcome.trusted) }
     }
 
-    /// P1: two restores of one backup have the same number; only one of them is the cluster that this host follows.
+    /// Checks that the welcome is not from a second restore of the same backup, which has the same incarnation number but another nonce
+    /// (rule P1).
     ///
     /// # Errors
     /// A message that the node belongs to the other restore.
@@ -146,7 +154,7 @@ impl Trust {
         write_json(&dir.trust_json(), self)
     }
 
-    /// `None` until a gateway has given a bundle.
+    /// The keys of the trusted nodes; `None` until a gateway has sent them.
     pub(crate) fn keys(&self) -> Option<Vec<SpkiHash>> {
         let keys: Vec<SpkiHash> = self.trusted.iter().filter_map(|text| text.parse().ok()).collect();
         (!keys.is_empty()).then_some(keys)
@@ -174,9 +182,8 @@ fn write_json<T: Serialize>(path: &Path, value: &T) -> Result<(), MembershipErro
     Ok(files::write_private(path, &text)?)
 }
 
-/// Rendezvous hashing, which spreads hosts evenly and brings each back to the same node: orders the nodes for this host until a node
-/// assigns an order.
-fn spread(host_id: &str, nodes: &[Gateway]) -> Vec<Gateway> {
+/// Orders the nodes for this host by rendezvous hashing, which spreads hosts evenly and always gives a host the same order.
+fn rendezvous_order(host_id: &str, nodes: &[Gateway]) -> Vec<Gateway> {
     let mut order: Vec<Gateway> = nodes.to_vec();
     order.sort_by_key(|node| (std::cmp::Reverse(weight(host_id, node.id)), node.id));
     order
@@ -225,7 +232,11 @@ mod tests {
         assert_eq!(followed.check_incarnation(&welcome(3, 8)), Ok(()), "a later one has its own");
         let refused = followed.check_incarnation(&welcome(2, 8)).unwrap_err();
         assert!(refused.contains("restored twice"), "{refused}");
-        assert_eq!(Trust::default().check_incarnation(&welcome(2, 8)), Ok(()), "the first one is believed");
+        assert_eq!(
+            Trust::default().check_incarnation(&welcome(2, 8)),
+            Ok(()),
+            "the first incarnation is accepted"
+        );
     }
 
     fn nodes(n: u64) -> Vec<Gateway> {
@@ -233,13 +244,13 @@ mod tests {
     }
 
     #[test]
-    fn hosts_spread_and_stay() {
+    fn hosts_spread_evenly_and_keep_their_node_when_one_is_added() {
         let mut hosts_of = [0_u32; 3];
         for host in 0..3000 {
-            let first = spread(&format!("host-{host}"), &nodes(3))[0].id;
+            let first = rendezvous_order(&format!("host-{host}"), &nodes(3))[0].id;
             hosts_of[usize::try_from(first).unwrap() - 1] += 1;
             // Adding a node moves only the hosts that go to the new one.
-            let grown = spread(&format!("host-{host}"), &nodes(4))[0].id;
+            let grown = rendezvous_order(&format!("host-{host}"), &nodes(4))[0].id;
             assert!(grown == first || grown == 4);
         }
         assert!(hosts_of.iter().all(|hosts| (800..1200).contains(hosts)), "{hosts_of:?}");

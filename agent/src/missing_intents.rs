@@ -1,5 +1,8 @@
-//! Tracks the epochs that were ordered and have no directory yet, and so how far the watermark may advance: after a power cut nothing
-//! that may have run is started again, and no ordered start is forgotten (P2, P14). No I/O.
+//! Tracks the requested starts whose *intent*, the runner's directory on disk, could not be created yet. This module does no I/O.
+//!
+//! The agent keeps a *watermark* on disk: the highest Raft index for which every requested start has its directory. After a restart it
+//! refuses unknown starts up to that index, so that nothing runs twice. The watermark must therefore stay below every start that is
+//! tracked here, or that start would be forgotten (rules P2, P14 in docs/protocol.md).
 
 use std::collections::BTreeSet;
 
@@ -9,31 +12,35 @@ use crate::supervisor::RunnerEvent;
 /// The reason given for a start that has its directory while an older one has none.
 const OLDER_IS_MISSING: &str = "an older start has no directory yet";
 
-/// Starts that were ordered but have no directory: the watermark stays below them.
+/// The requested starts that have no directory. A key's `epoch` is the Raft index of its request.
 #[derive(Debug, Clone, Default)]
 pub struct MissingIntents {
     missing: BTreeSet<RunnerKey>,
 }
 
 impl MissingIntents {
-    /// The start's directory, or the end record in it, cannot be created now.
+    /// Records that the start's directory, or the exit record in it, cannot be created now.
     pub fn mark_missing(&mut self, key: &RunnerKey) {
         self.missing.insert(key.clone());
     }
 
-    /// The start's directory exists, or is no longer needed.
+    /// Records that the start's directory exists, or is no longer needed.
+    // RENAME: resolve
     pub fn settle(&mut self, key: &RunnerKey) {
         self.missing.remove(key);
     }
 
-    /// The watermark that may be made durable when everything up to `seen` was ordered.
+    /// The highest watermark that may be written when the agent has received all requests up to index `seen`.
     #[must_use]
+    // RENAME: safe_watermark
     pub fn durable(&self, seen: Epoch) -> Epoch {
         let below_missing = self.missing.iter().map(|key| key.epoch().before()).min();
         below_missing.map_or(seen, |below| below.min(seen))
     }
 
-    /// The event for a start whose directory was created, when `durable` is on disk.
+    /// Decides whether a start whose directory was just created may proceed: only if `durable`, the watermark on disk, has reached its
+    /// index.
+    // RENAME: on_directory_created
     pub fn made(&mut self, key: &RunnerKey, durable: Epoch) -> RunnerEvent {
         if key.epoch() <= durable {
             return RunnerEvent::Intended;

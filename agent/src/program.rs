@@ -1,4 +1,5 @@
-//! The program: arguments, log, runtime, exit code.
+//! The entry point of `stratavore-agent`: parses the arguments, sets up logging and the runtime, runs the command and returns its exit
+//! code.
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -12,19 +13,20 @@ use crate::config::AgentConfig;
 use crate::failure::{Code, Failure};
 use crate::{join, run, stop, trust};
 
-/// An agent mostly waits; two threads keep a slow one from delaying the other, and more would only cost memory.
+/// The number of runtime threads. An agent mostly waits; with two, one slow task does not delay the rest, and more would only cost
+/// memory.
 const WORKERS: usize = 2;
 
-/// Threads for files: batches are serial, adoption and logs are few.
+/// The most threads for blocking file I/O. The agent's own writes use one at a time, and few logs are read at once.
 const BLOCKING_THREADS_MAX: usize = 16;
 
-/// The workers, one for the log and one for files.
+/// The fewest threads that the agent needs: the workers, one for logging and one for file I/O.
 const THREADS_MIN: usize = WORKERS + 2;
 
-/// The owner of this file owns the data directory.
-const IDENTITY: &str = "agent.json";
+/// When root runs a command on another user's data directory, new files are given to the owner of this file.
+const IDENTITY_FILE: &str = "agent.json";
 
-/// Runs the program with the process's arguments. `shim` is not among its commands: see [`crate::shim`].
+/// Runs the program with the process's arguments. The internal `shim` command is handled before this: see [`crate::shim`].
 #[must_use]
 pub fn main() -> ExitCode {
     let arguments = match Arguments::try_parse_from(tilde::arguments()) {
@@ -35,9 +37,9 @@ pub fn main() -> ExitCode {
         }
     };
     match execute(arguments) {
-        Ok(said) => {
-            if !said.is_empty() {
-                let _closed = writeln!(std::io::stdout(), "{said}");
+        Ok(output) => {
+            if !output.is_empty() {
+                let _closed = writeln!(std::io::stdout(), "{output}");
             }
             log::finish("");
             ExitCode::SUCCESS
@@ -54,16 +56,16 @@ fn execute(arguments: Arguments) -> Result<String, Failure> {
     match arguments.command {
         Command::Version => Ok(format!("stratavore-agent {}", env!("CARGO_PKG_VERSION"))),
         Command::Join(args) => {
-            log_briefly(format)?;
-            owner::keeping(&args.data_dir.clone(), IDENTITY, || block_on(join::join(args)))
+            init_quiet_log(format)?;
+            owner::keeping(&args.data_dir.clone(), IDENTITY_FILE, || block_on(join::join(args)))
         }
         Command::Stop(args) => {
-            log_briefly(format)?;
-            owner::keeping(&args.data_dir.clone(), IDENTITY, || block_on(stop::stop(args)))
+            init_quiet_log(format)?;
+            owner::keeping(&args.data_dir.clone(), IDENTITY_FILE, || block_on(stop::stop(args)))
         }
         Command::Trust(args) => {
-            log_briefly(format)?;
-            owner::keeping(&args.data_dir, IDENTITY, || trust::trust(&args))
+            init_quiet_log(format)?;
+            owner::keeping(&args.data_dir, IDENTITY_FILE, || trust::trust(&args))
         }
         Command::Run(args) => {
             let dir = join::data_dir(&args.data_dir)?;
@@ -73,8 +75,8 @@ fn execute(arguments: Arguments) -> Result<String, Failure> {
     }
 }
 
-/// Interactive commands log only errors.
-fn log_briefly(format: Option<LogFormat>) -> Result<(), Failure> {
+/// Sets up logging for the interactive commands, which log only warnings and errors.
+fn init_quiet_log(format: Option<LogFormat>) -> Result<(), Failure> {
     let options = LogOptions { format: format.unwrap_or_default(), level: "warn".into() };
     threads::check_room::<Code>(THREADS_MIN)?;
     log::init(&options).map_err(|error| Failure::of(Code::Usage, &error, ""))

@@ -1,4 +1,5 @@
-//! The registry of responsive shims: written by the shell, read by every stream.
+//! The connections to all reachable shims. A *shim* is the process that owns one runner's terminal and outlives the agent. The tasks
+//! that supervise runners add and remove connections; the tasks that serve users' requests look them up.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -7,7 +8,7 @@ use crate::data_dir::DataDir;
 use crate::epoch::RunnerKey;
 use crate::runner::Client;
 
-/// Clients of running shims, by epoch.
+/// The clients of running shims, one for each start of a runner.
 #[derive(Debug)]
 pub(crate) struct Registry {
     dir: DataDir,
@@ -39,12 +40,12 @@ impl Registry {
         self.lock().iter().map(|(key, client)| (key.clone(), client.clone())).collect()
     }
 
-    /// Every client, leaving none.
+    /// Removes and returns every client.
     pub(crate) fn drain(&self) -> Vec<(RunnerKey, Client)> {
         std::mem::take(&mut *self.lock()).into_iter().collect()
     }
 
-    /// Nothing panics while it is held, and a map of handles is never half changed.
+    /// Poisoning is ignored: no operation leaves the map half changed.
     fn lock(&self) -> MutexGuard<'_, BTreeMap<RunnerKey, Client>> {
         self.clients.lock().unwrap_or_else(PoisonError::into_inner)
     }

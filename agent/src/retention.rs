@@ -1,5 +1,6 @@
-//! Removes the directories of ended, acknowledged runners: by age, by number, by size, and the oldest ones when the disk runs
-//! full.
+//! Removes the directories, with the output logs, of runners whose end the cluster has acknowledged. It enforces limits on their age,
+//! number and total size, and removes the oldest ones when the disk is nearly full. A *marker* file in each directory records when the
+//! end was acknowledged.
 
 use std::io;
 use std::path::Path;
@@ -18,29 +19,31 @@ use crate::host::boot_id;
 use crate::runner;
 use crate::shell::Input;
 
-/// Between two passes; the first comes one period after the start, out of the way of adoption.
+/// The time between two cleanup passes. The first comes one period after startup, when the agent is no longer busy reading the
+/// directories.
 const PERIOD: Duration = Duration::from_secs(600);
 
 /// Interval between checks of the free space, which may bring a pass forward.
-const LOOK_PERIOD: Duration = Duration::from_secs(5);
+const DISK_CHECK_PERIOD: Duration = Duration::from_secs(5);
 
-/// A timestamp that is this far off came from a clock that has been set since.
+/// A marker whose modification time is off by this much was written before the clock was corrected.
 const CLOCK_ERROR: Duration = Duration::from_secs(60);
 
-/// P4: one day of history per real hour, so a clock that jumps cannot empty the host.
+/// How far one pass may advance the age cutoff. That is one day per hour of real time, so a clock that jumps ahead cannot delete
+/// everything at once (rule P4 in docs/protocol.md).
 const HISTORY_PER_PASS: Duration = Duration::from_secs(4 * 3600);
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// How much may stay.
+/// The limits on the directories that are kept.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Bounds {
+pub(crate) struct Limits {
     age: Duration,
     count: usize,
     bytes: u64,
 }
 
-impl Bounds {
+impl Limits {
     pub(crate) fn of(config: &AgentSection) -> Self {
         Self {
             age: DAY.saturating_mul(config.retain_days),
@@ -58,25 +61,25 @@ struct Ended {
     bytes: u64,
 }
 
-/// Passes until the process ends.
-pub(crate) async fn run(dir: DataDir, bounds: Bounds, inputs: mpsc::Sender<Input>) {
-    let mut horizon = None;
+/// Runs cleanup passes until the process ends, and reports each removed directory to `inputs`.
+pub(crate) async fn run(dir: DataDir, limits: Limits, inputs: mpsc::Sender<Input>) {
+    let mut cutoff = None;
     let disk = Disk::new(dir.root());
     let mut due = Instant::now() + PERIOD;
     loop {
-        tokio::time::sleep(LOOK_PERIOD).await;
-        let lacking = disk.lacks();
-        if lacking == 0 && Instant::now() < due {
+        tokio::time::sleep(DISK_CHECK_PERIOD).await;
+        let shortfall = disk.lacks();
+        if shortfall == 0 && Instant::now() < due {
             continue;
         }
         due = Instant::now() + PERIOD;
         let dir = dir.clone();
-        let pass = tokio::task::spawn_blocking(move || pass(&dir, bounds, lacking, horizon)).await;
+        let pass = tokio::task::spawn_blocking(move || pass(&dir, limits, shortfall, cutoff)).await;
         match pass {
             Ok(Ok((removed, next))) => {
-                horizon = next;
+                cutoff = next;
                 for key in removed {
-                    if inputs.send(Input::Forgotten(key)).await.is_err() {
+                    if inputs.send(Input::DirectoryRemoved(key)).await.is_err() {
                         return;
                     }
                 }
@@ -89,17 +92,17 @@ pub(crate) async fn run(dir: DataDir, bounds: Bounds, inputs: mpsc::Sender<Input
 
 type Pass = (Vec<RunnerKey>, Option<SystemTime>);
 
-fn pass(dir: &DataDir, bounds: Bounds, lacking: u64, horizon: Option<SystemTime>) -> io::Result<Pass> {
+fn pass(dir: &DataDir, limits: Limits, shortfall: u64, cutoff: Option<SystemTime>) -> io::Result<Pass> {
     let (mut ended, now) = (Vec::new(), Now::read());
     for key in keys(dir)? {
-        if let Ok(acknowledged) = dated(&dir.acknowledged(&key), &now) {
+        if let Ok(acknowledged) = acknowledged_at(&dir.acknowledged(&key), &now) {
             ended.push(Ended { acknowledged, bytes: size(&dir.runner(&key)), key });
         }
     }
-    let (remove, horizon) = plan(ended, bounds, lacking, horizon, now.wall);
+    let (remove, cutoff) = plan(ended, limits, shortfall, cutoff, now.wall);
     let mut removed = Vec::new();
     for key in remove {
-        match runner::forget(&dir.runner(&key)) {
+        match runner::remove_dir(&dir.runner(&key)) {
             Ok(()) => removed.push(key),
             Err(error) => warn!(runner = %key, %error, "an ended runner's directory cannot be removed"),
         }
@@ -107,7 +110,7 @@ fn pass(dir: &DataDir, bounds: Bounds, lacking: u64, horizon: Option<SystemTime>
     if !removed.is_empty() {
         info!(removed = removed.len(), "old output removed");
     }
-    Ok((removed, horizon))
+    Ok((removed, cutoff))
 }
 
 /// The current time, by the wall clock and by the clock that cannot be set.
@@ -125,56 +128,60 @@ impl Now {
     }
 }
 
-/// A marker's content besides its date: the boot in which it was created, and the time since that boot.
-pub(crate) fn stamp() -> String {
+/// The content of a new marker: the boot id and the milliseconds since boot.
+pub(crate) fn marker_content() -> String {
     let Now { boot_id, boottime, .. } = Now::read();
     format!("{boot_id} {}\n", boottime.as_millis())
 }
 
-/// When an end was acknowledged. A clock that is behind at boot gives wrong dates until it is set: within the same boot the date is
-/// corrected, so that age counts from the real time.
-fn dated(marker: &Path, now: &Now) -> io::Result<SystemTime> {
+/// When an end was acknowledged: the marker's modification time. That is wrong if the clock had not been set yet after boot, so for a
+/// marker of the current boot it is recomputed from the marker's content, and corrected on disk.
+fn acknowledged_at(marker: &Path, now: &Now) -> io::Result<SystemTime> {
     let date = std::fs::metadata(marker)?.modified()?;
     let text = std::fs::read_to_string(marker)?;
-    let made = text.trim_end().split_once(' ').filter(|(boot_id, _)| *boot_id == now.boot_id);
-    let Some(made) = made.and_then(|(_, ms)| ms.parse().ok()).map(Duration::from_millis) else {
+    let since_boot = text.trim_end().split_once(' ').filter(|(boot_id, _)| *boot_id == now.boot_id);
+    let Some(since_boot) = since_boot.and_then(|(_, ms)| ms.parse().ok()).map(Duration::from_millis) else {
         return Ok(date);
     };
-    let Some(right) = now.wall.checked_sub(now.boottime.saturating_sub(made)) else { return Ok(date) };
-    let error = right.duration_since(date).unwrap_or_else(|early| early.duration());
+    let Some(corrected) = now.wall.checked_sub(now.boottime.saturating_sub(since_boot)) else {
+        return Ok(date);
+    };
+    let error = corrected.duration_since(date).unwrap_or_else(|early| early.duration());
     if error < CLOCK_ERROR {
         return Ok(date);
     }
-    std::fs::File::open(marker)?.set_modified(right)?;
-    Ok(right)
+    std::fs::File::open(marker)?.set_modified(corrected)?;
+    Ok(corrected)
 }
 
-/// The directories to remove, and the time up to which history has now expired by age.
+/// Returns the directories to remove, and the new age cutoff. `shortfall` is how many bytes a full disk needs, and `cutoff` is that of
+/// the previous pass.
 fn plan(
     mut ended: Vec<Ended>,
-    bounds: Bounds,
-    lacking: u64,
-    horizon: Option<SystemTime>,
+    limits: Limits,
+    shortfall: u64,
+    cutoff: Option<SystemTime>,
     now: SystemTime,
 ) -> (Vec<RunnerKey>, Option<SystemTime>) {
-    ended.sort_by_key(|one| std::cmp::Reverse(one.acknowledged));
-    let oldest = ended.last().map(|one| one.acknowledged);
-    let wanted = now.checked_sub(bounds.age);
-    let reachable = horizon.max(oldest).map(|from| from + HISTORY_PER_PASS);
-    let horizon = wanted.min(reachable);
+    ended.sort_by_key(|runner| std::cmp::Reverse(runner.acknowledged));
+    let oldest = ended.last().map(|runner| runner.acknowledged);
+    let wanted = now.checked_sub(limits.age);
+    let reachable = cutoff.max(oldest).map(|from| from + HISTORY_PER_PASS);
+    let cutoff = wanted.min(reachable);
     // The space that a full disk needs is freed from the oldest ones.
-    let all = ended.iter().map(|one| one.bytes).fold(0, u64::saturating_add);
-    let room = if lacking == 0 { bounds.bytes } else { bounds.bytes.min(all.saturating_sub(lacking)) };
+    let all = ended.iter().map(|runner| runner.bytes).fold(0, u64::saturating_add);
+    let bytes_max =
+        if shortfall == 0 { limits.bytes } else { limits.bytes.min(all.saturating_sub(shortfall)) };
     let mut bytes = 0_u64;
     let mut remove = Vec::new();
-    for (newer, one) in ended.into_iter().enumerate() {
-        bytes = bytes.saturating_add(one.bytes);
-        let too_old = horizon.is_some_and(|horizon| one.acknowledged < horizon);
-        if too_old || newer >= bounds.count || bytes > room {
-            remove.push(one.key);
+    for (newer, runner) in ended.into_iter().enumerate() {
+        bytes = bytes.saturating_add(runner.bytes);
+        let too_old = cutoff.is_some_and(|cutoff| runner.acknowledged < cutoff);
+        if too_old || newer >= limits.count || bytes > bytes_max {
+            remove.push(runner.key);
         }
     }
-    (remove, horizon)
+    (remove, cutoff)
 }
 
 fn size(dir: &Path) -> u64 {
@@ -195,7 +202,7 @@ mod tests {
     use crate::epoch::Epoch;
 
     const HOUR: Duration = Duration::from_secs(3600);
-    const BOUNDS: Bounds = Bounds { age: Duration::from_secs(7 * 24 * 3600), count: 100, bytes: 1000 };
+    const LIMITS: Limits = Limits { age: Duration::from_secs(7 * 24 * 3600), count: 100, bytes: 1000 };
 
     fn ended(n: u64, ago: Duration, bytes: u64) -> Ended {
         let key = RunnerKey::new(&format!("{n:010}"), Epoch::new(1, n)).unwrap();
@@ -206,23 +213,23 @@ mod tests {
         SystemTime::UNIX_EPOCH + 1000 * DAY
     }
 
-    fn removed(ended: Vec<Ended>, bounds: Bounds) -> Vec<u64> {
-        plan(ended, bounds, 0, None, now()).0.iter().map(|key| key.epoch().index).collect()
+    fn removed(ended: Vec<Ended>, limits: Limits) -> Vec<u64> {
+        plan(ended, limits, 0, None, now()).0.iter().map(|key| key.epoch().index).collect()
     }
 
     #[test]
-    fn age_number_and_size_each_bound() {
-        assert_eq!(removed(vec![ended(1, 8 * DAY, 0), ended(2, 6 * DAY, 0)], BOUNDS), [1]);
+    fn age_count_and_size_are_each_limited() {
+        assert_eq!(removed(vec![ended(1, 8 * DAY, 0), ended(2, 6 * DAY, 0)], LIMITS), [1]);
         let many = (0..5).map(|n| ended(n, HOUR * u32::try_from(n).unwrap(), 300)).collect::<Vec<_>>();
-        assert_eq!(removed(many.clone(), Bounds { count: 2, ..BOUNDS }), [2, 3, 4]);
-        assert_eq!(removed(many, BOUNDS), [3, 4], "three of 300 bytes fit 1000");
+        assert_eq!(removed(many.clone(), Limits { count: 2, ..LIMITS }), [2, 3, 4]);
+        assert_eq!(removed(many, LIMITS), [3, 4], "three of 300 bytes fit 1000");
     }
 
     #[test]
-    fn a_full_disk_takes_the_oldest_as_far_as_it_needs() {
+    fn a_full_disk_removes_the_oldest_until_enough_is_free() {
         let all: Vec<_> = (0..5).map(|n| ended(n, HOUR * u32::try_from(n).unwrap(), 100)).collect();
-        let removed = |lacking| {
-            let (remove, _) = plan(all.clone(), BOUNDS, lacking, None, now());
+        let removed = |shortfall| {
+            let (remove, _) = plan(all.clone(), LIMITS, shortfall, None, now());
             remove.iter().map(|key| key.epoch().index).collect::<Vec<_>>()
         };
         assert_eq!(removed(1), [4]);
@@ -231,15 +238,16 @@ mod tests {
     }
 
     #[test]
-    fn a_date_of_a_late_clock_is_put_right() {
-        let place = tempfile::tempdir().unwrap();
-        let marker = place.path().join("acknowledged");
-        std::fs::write(&marker, stamp()).unwrap();
+    fn a_marker_written_before_the_clock_was_set_is_corrected() {
+        let temp = tempfile::tempdir().unwrap();
+        let marker = temp.path().join("acknowledged");
+        std::fs::write(&marker, marker_content()).unwrap();
         let late = SystemTime::now() - 8 * DAY;
         std::fs::File::open(&marker).unwrap().set_modified(late).unwrap();
-        let age = |now: &Now| now.wall.duration_since(dated(&marker, now).unwrap()).unwrap_or_default();
+        let age =
+            |now: &Now| now.wall.duration_since(acknowledged_at(&marker, now).unwrap()).unwrap_or_default();
         assert!(age(&Now::read()) < HOUR, "it was made just now");
-        // In another boot there is only the date, which is right by then.
+        // After a reboot only the modification time is available, and it has been corrected by then.
         let rebooted = Now { boot_id: "another".into(), ..Now::read() };
         assert!(age(&rebooted) < HOUR);
         std::fs::write(&marker, "").unwrap();
@@ -251,9 +259,9 @@ mod tests {
     fn a_clock_that_jumps_removes_four_hours_of_history_a_pass() {
         let jumped = now() + 400 * DAY;
         let all: Vec<Ended> = (0..48).map(|n| ended(n, HOUR * (48 - u32::try_from(n).unwrap()), 0)).collect();
-        let (first, horizon) = plan(all.clone(), BOUNDS, 0, None, jumped);
+        let (first, cutoff) = plan(all.clone(), LIMITS, 0, None, jumped);
         assert_eq!(first.len(), 4);
-        let rest = all.into_iter().filter(|one| !first.contains(&one.key)).collect();
-        assert_eq!(plan(rest, BOUNDS, 0, horizon, jumped).0.len(), 4);
+        let rest = all.into_iter().filter(|runner| !first.contains(&runner.key)).collect();
+        assert_eq!(plan(rest, LIMITS, 0, cutoff, jumped).0.len(), 4);
     }
 }

@@ -1,4 +1,5 @@
-//! `run`: wires up one agent, from opening its data directory to exit.
+//! The `run` command: opens the data directory, takes over the runners that are already running, and starts the agent's tasks. The main
+//! two are the [`Shell`], which starts and stops runners, and the [`Link`], which keeps a connection to a node.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -25,15 +26,16 @@ use crate::registry::Registry;
 use crate::runner::Host;
 use crate::sessions::{self, Sessions};
 use crate::shell::{self, Ending, Shell};
-use crate::sockets::{launcher, sockets};
+use crate::sockets::{launcher, socket_dir};
 use crate::supervisor::{Core, Finish, Identity, Move};
 use crate::{host, retention, systemd};
 
-/// Open files wanted: one for each runner, some for viewers; the usual soft limit of 1024 would end at 1000 runners.
+/// The limit of open files to ask for: one for each runner, and some for attached clients. The usual soft limit of 1024 would allow
+/// only about 1000 runners.
 const OPEN_FILES: u64 = 65_536;
 
-/// Queued requests for another node: one is enough.
-const MOVE_ON_MAX: usize = 1;
+/// The capacity of the queue of requests to fail over to another node: one is enough.
+const FAILOVER_REQUESTS_MAX: usize = 1;
 
 /// Runs the agent of `dir` until a signal, a command or the cluster ends it.
 pub(crate) async fn run(dir: DataDir, config: AgentConfig) -> Result<(), Failure> {
@@ -42,16 +44,16 @@ pub(crate) async fn run(dir: DataDir, config: AgentConfig) -> Result<(), Failure
     let credentials = credentials(&dir, &membership)?;
     raise_open_files();
     protect_agent();
-    let leave = CancellationToken::new();
-    watch_signals(leave.clone())?;
+    let exit = CancellationToken::new();
+    watch_signals(exit.clone())?;
     tokio::task::spawn_blocking(systemd::warn_about_kill_mode);
 
-    let sockets = sockets(&dir, &membership)?;
+    let sockets = socket_dir(&dir, &membership)?;
     let _host_lock = lock_host(&sockets).map_err(|error| error.failure())?;
     let control = Control::bind(&[dir.root(), &sockets])
         .map_err(|error| Failure::of(Code::Generic, &error, format!("check {}", sockets.display())))?;
-    let (move_on, moves) = mpsc::channel(MOVE_ON_MAX);
-    let parts = supervise(&dir, &membership, &config, sockets, move_on).await?;
+    let (failover_requests, failover_receiver) = mpsc::channel(FAILOVER_REQUESTS_MAX);
+    let parts = build_shell_parts(&dir, &membership, &config, sockets, failover_requests).await?;
     let sessions = Arc::clone(&parts.sessions);
     let trust = Trust::load(&dir, &membership).unwrap_or_else(|error| {
         warn!(
@@ -68,28 +70,28 @@ pub(crate) async fn run(dir: DataDir, config: AgentConfig) -> Result<(), Failure
         gso: config.agent.udp_gso,
         inputs: inputs.clone(),
         sessions: Arc::clone(&sessions),
-        move_on: moves,
+        failover_requests: failover_receiver,
     });
-    control.run(&inputs, &leave);
-    tokio::spawn(retention::run(dir.clone(), retention::Bounds::of(&config.agent), inputs.clone()));
+    control.run(&inputs, &exit);
+    tokio::spawn(retention::run(dir.clone(), retention::Limits::of(&config.agent), inputs.clone()));
     let quit_link = CancellationToken::new();
-    let linked = tokio::spawn(link.run(quit_link.clone()));
+    let link_task = tokio::spawn(link.run(quit_link.clone()));
     info!(host = membership.name, cluster = membership.cluster_id, dir = %dir.root().display(), "agent is up");
 
-    let ending = shell.run(receiver, leave).await;
+    let ending = shell.run(receiver, exit).await;
     if matches!(ending, Ending::Finished(Finish::HostStopped | Finish::HostShutdown)) {
         sessions.finish().await;
     }
     quit_link.cancel();
-    if linked.await.is_err() {
+    if link_task.await.is_err() {
         warn!("the link ended badly");
     }
-    conclude(ending, &membership)
+    exit_result(ending, &membership)
 }
 
-fn conclude(ending: Ending, membership: &Membership) -> Result<(), Failure> {
+fn exit_result(ending: Ending, membership: &Membership) -> Result<(), Failure> {
     match ending {
-        Ending::Left => info!("exiting; runners keep running and are adopted at the next start"),
+        Ending::RunnersKept => info!("exiting; runners keep running and are adopted at the next start"),
         Ending::Finished(Finish::HostStopped | Finish::HostShutdown) => {
             info!("every runner is stopped; exiting")
         }
@@ -124,13 +126,13 @@ fn credentials(dir: &DataDir, membership: &Membership) -> Result<Credentials, Fa
     }
 }
 
-/// Adopts what runs here and readies the core over it, before anything is dialled.
-async fn supervise(
+/// Takes over the runners in the data directory and builds the supervisor's state from them, before any node is dialled.
+async fn build_shell_parts(
     dir: &DataDir,
     membership: &Membership,
     config: &AgentConfig,
     sockets: PathBuf,
-    move_on: mpsc::Sender<Move>,
+    failover_requests: mpsc::Sender<Move>,
 ) -> Result<shell::ShellParts, Failure> {
     let unusable = |error: std::io::Error| {
         Failure::of(Code::Generic, &error, format!("check {} and the disk it is on", dir.root().display()))
@@ -165,7 +167,7 @@ async fn supervise(
         version: env!("CARGO_PKG_VERSION").to_owned(),
     };
     Ok(shell::ShellParts {
-        open: adopted.open,
+        unresolved: adopted.unresolved,
         sessions: Sessions::start(
             Arc::clone(&registry),
             config.agent.clone(),
@@ -178,7 +180,7 @@ async fn supervise(
         ledger,
         launcher,
         registry,
-        move_on,
+        failover_requests,
     })
 }
 
@@ -194,13 +196,13 @@ fn raise_open_files() {
 }
 
 /// SIGTERM and SIGINT mean: exit, and leave runners running.
-fn watch_signals(leave: CancellationToken) -> Result<(), Failure> {
+fn watch_signals(exit: CancellationToken) -> Result<(), Failure> {
     for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
         let mut signals = signal(kind).map_err(|error| Failure::of(Code::Generic, &error, ""))?;
-        let leave = leave.clone();
+        let exit = exit.clone();
         tokio::spawn(async move {
             if signals.recv().await.is_some() {
-                leave.cancel();
+                exit.cancel();
             }
         });
     }

@@ -1,5 +1,5 @@
-//! The logic of an agent and its shims that needs no I/O and no clock, besides [`crate::supervisor`], for callers that run it on a clock
-//! other than the machine's: the simulation in `chaos/sim`. The programs themselves call the same functions.
+//! Re-exports the parts of the agent's logic, besides [`crate::supervisor`], that need no I/O and no clock. The simulator in
+//! `chaos/sim` runs them in virtual time; the real agent calls the same code.
 
 pub use crate::link::SILENT_MAX;
 pub use crate::link::followed::{is_decision, may_be_left};

@@ -1,4 +1,5 @@
-//! Where the sockets of an agent and its shims are, which `run` and `stop` have to agree on.
+//! Chooses the directory for the Unix sockets of the agent and of its *shims*, the processes that own the runners' terminals. The
+//! choice is recorded in the data directory, so that the commands `run` and `stop` agree on it.
 
 use std::path::PathBuf;
 
@@ -11,12 +12,12 @@ use crate::membership::Membership;
 use crate::runner::{Host, Launcher};
 
 /// The socket directory for a starting agent: the previous one, as long as it exists.
-pub(crate) fn sockets(dir: &DataDir, membership: &Membership) -> Result<PathBuf, Failure> {
-    let before = noted(dir);
-    if let Some(before) = before.as_ref().filter(|before| dirs::is_private(before)) {
-        return Ok(before.clone());
+pub(crate) fn socket_dir(dir: &DataDir, membership: &Membership) -> Result<PathBuf, Failure> {
+    let previous = recorded_socket_dir(dir);
+    if let Some(previous) = previous.as_ref().filter(|previous| dirs::is_private(previous)) {
+        return Ok(previous.clone());
     }
-    let chosen = choose(membership)?;
+    let chosen = default_socket_dir(membership)?;
     let text = chosen.to_string_lossy();
     if let Err(error) = stratavore_settings::write::replace_private(&dir.sockets(), text.as_bytes()) {
         warn!(%error, "the socket directory cannot be recorded; `stop` may look elsewhere");
@@ -24,17 +25,17 @@ pub(crate) fn sockets(dir: &DataDir, membership: &Membership) -> Result<PathBuf,
     Ok(chosen)
 }
 
-pub(crate) fn noted(dir: &DataDir) -> Option<PathBuf> {
+pub(crate) fn recorded_socket_dir(dir: &DataDir) -> Option<PathBuf> {
     std::fs::read_to_string(dir.sockets()).ok().map(|text| PathBuf::from(text.trim_end()))
 }
 
-pub(crate) fn choose(membership: &Membership) -> Result<PathBuf, Failure> {
+pub(crate) fn default_socket_dir(membership: &Membership) -> Result<PathBuf, Failure> {
     dirs::socket_dir(&dirs::host_scope(&membership.host_id)).map_err(|error| {
         Failure::of(Code::Generic, &error, "check XDG_RUNTIME_DIR, or the permissions of /run and /tmp")
     })
 }
 
-/// Starts and adopts shims of this host.
+/// Builds the launcher that starts this host's shims and reconnects to them.
 pub(crate) fn launcher(membership: &Membership, sockets: PathBuf) -> Launcher {
     Launcher::new(Host::prepare(&dirs::host_scope(&membership.host_id)), sockets)
 }

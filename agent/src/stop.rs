@@ -1,4 +1,6 @@
-//! `stop`: ends a running agent, and with `--runners` everything on this host, with or without agent and nodes.
+//! The `stop` command: ends a running agent, and with `--runners` also every runner on this host. That works even if the agent is dead
+//! or no node is reachable, because the command then talks to the shims itself. A *shim* is the process that owns one runner's terminal
+//! and outlives the agent.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use tracing::{info, warn};
 
-use crate::adopt::{Found, adopt_all, look};
+use crate::adopt::{Found, adopt_all, inspect};
 use crate::args;
 use crate::control::{self, Request};
 use crate::data_dir::{DataDir, Lock, LockError, lock_host};
@@ -21,7 +23,7 @@ use crate::join::data_dir;
 use crate::membership::{JOIN_FIRST, Membership};
 use crate::registry::Registry;
 use crate::runner::{Client, ClientError, Launcher};
-use crate::sockets::{choose, launcher, noted};
+use crate::sockets::{default_socket_dir, launcher, recorded_socket_dir};
 use crate::supervisor::Finish;
 use crate::watermarks::Watermarks;
 
@@ -29,39 +31,41 @@ use crate::watermarks::Watermarks;
 const LOCK_POLL: Duration = Duration::from_millis(20);
 
 /// Delay before the request is repeated to an agent that has not answered.
-const ASK_AGAIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The same when its socket is unreachable: it may exit on its own.
-const CANNOT_ASK: Duration = Duration::from_secs(5);
+/// The delay before the request is repeated after a socket error; the agent may exit on its own meanwhile.
+const RETRY_DELAY_AFTER_ERROR: Duration = Duration::from_secs(5);
 
-/// Poll interval for a directory whose shim is starting.
-const LOOK_PAUSE: Duration = Duration::from_millis(200);
+/// Poll interval for a runner whose shim is starting or unreachable.
+const SHIM_POLL: Duration = Duration::from_millis(200);
 
 /// How long an unreachable shim has to end its runner gracefully.
-const SILENT_TIMEOUT: Duration = Duration::from_secs(8);
+const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Stops the agent of `args.data_dir`; returns a description of what was done.
 pub(crate) async fn stop(args: args::Stop) -> Result<String, Failure> {
     let dir = data_dir(&args.data_dir)?;
     let membership = Membership::load(&dir).map_err(|error| Failure::of(Code::Usage, &error, JOIN_FIRST))?;
     let deadline = Instant::now() + args.timeout;
-    let sockets = noted(&dir).filter(|noted| noted.is_dir()).map_or_else(|| choose(&membership), Ok)?;
+    let sockets = recorded_socket_dir(&dir)
+        .filter(|path| path.is_dir())
+        .map_or_else(|| default_socket_dir(&membership), Ok)?;
     let (request, finish) = match (args.runners, args.shutdown) {
-        (false, _) => (Request::Leave, Finish::HostStopped),
+        (false, _) => (Request::Exit, Finish::HostStopped),
         (true, false) => (Request::StopRunners, Finish::HostStopped),
         (true, true) => (Request::Shutdown, Finish::HostShutdown),
     };
-    let late = |failure: Option<Failure>| failure.unwrap_or_else(|| late(&args));
+    let or_timeout = |failure: Option<Failure>| failure.unwrap_or_else(|| timeout_failure(&args));
     let ending = timeout_at(deadline, end_agent(&dir, &sockets, request));
-    let _lock = ending.await.map_err(|_| late(None))?.map_err(late)?;
-    let _host_lock = wait_for(deadline, || lock_host(&sockets)).await.map_err(late)?;
+    let _lock = ending.await.map_err(|_| or_timeout(None))?.map_err(or_timeout)?;
+    let _host_lock = wait_for_lock(deadline, || lock_host(&sockets)).await.map_err(or_timeout)?;
     if !args.runners {
         return Ok("the agent has ended; its runners keep running".into());
     }
-    // Whatever the agent did not end, or left when it died, ends here.
-    let ended = timeout_at(deadline, stop_left(&dir, &membership, sockets, finish.reason()))
+    // Stop the runners that the agent did not stop, for example because it was dead.
+    let ended = timeout_at(deadline, stop_remaining_runners(&dir, &membership, sockets, finish.reason()))
         .await
-        .map_err(|_| late(None))??;
+        .map_err(|_| or_timeout(None))??;
     Ok(match ended {
         0 => "the agent and its runners have ended".into(),
         ended => format!("the agent had died; {ended} of its runners were stopped"),
@@ -72,32 +76,32 @@ pub(crate) async fn stop(args: args::Stop) -> Result<String, Failure> {
 /// requests.
 async fn end_agent(dir: &DataDir, sockets: &Path, request: Request) -> Result<Lock, Option<Failure>> {
     loop {
-        let again = match control::ask(&[dir.root(), sockets], request).await {
+        let retry_at = match control::send_request(&[dir.root(), sockets], request).await {
             Ok(true) => {
-                info!("the agent has taken the order");
-                Instant::now() + ASK_AGAIN
+                info!("the agent has accepted the request");
+                Instant::now() + RETRY_DELAY
             }
-            Ok(false) => Instant::now() + ASK_AGAIN,
+            Ok(false) => Instant::now() + RETRY_DELAY,
             Err(error) => {
                 warn!(%error, "the agent cannot be asked");
-                Instant::now() + CANNOT_ASK
+                Instant::now() + RETRY_DELAY_AFTER_ERROR
             }
         };
-        match wait_for(again, || dir.lock()).await {
+        match wait_for_lock(retry_at, || dir.lock()).await {
             Err(None) => {}
             ended => return ended,
         }
     }
 }
 
-fn late(args: &args::Stop) -> Failure {
+fn timeout_failure(args: &args::Stop) -> Failure {
     let cause = format!("not done within {}", humantime::format_duration(args.timeout));
     let next = "run it again with a longer --timeout; what was asked to stop goes on stopping";
     Failure::new(Code::Timeout, "the agent or a runner has not ended yet", cause, next)
 }
 
-/// `Err(None)` when the deadline passed.
-async fn wait_for(
+/// Retries `lock` until it succeeds. Returns `Err(None)` when the deadline has passed.
+async fn wait_for_lock(
     deadline: Instant,
     lock: impl Fn() -> Result<Lock, LockError>,
 ) -> Result<Lock, Option<Failure>> {
@@ -120,7 +124,7 @@ async fn wait_for(
 }
 
 /// Stops every running shim of a data directory whose lock we hold; returns how many there were.
-async fn stop_left(
+async fn stop_remaining_runners(
     dir: &DataDir,
     membership: &Membership,
     sockets: PathBuf,
@@ -133,30 +137,30 @@ async fn stop_left(
         .map_err(|error| Failure::of(Code::Generic, &error, "check the data directory"))?;
     let mut tasks = JoinSet::new();
     let clients = registry.drain();
-    let living = clients.len() + adopted.open.len();
+    let running = clients.len() + adopted.unresolved.len();
     for (key, client) in clients {
-        tasks.spawn(end(launcher.clone(), dir.clone(), key, Some(client), reason));
+        tasks.spawn(stop_runner(launcher.clone(), dir.clone(), key, Some(client), reason));
     }
-    for key in adopted.open {
-        tasks.spawn(end(launcher.clone(), dir.clone(), key, None, reason));
+    for key in adopted.unresolved {
+        tasks.spawn(stop_runner(launcher.clone(), dir.clone(), key, None, reason));
     }
     while let Some(ended) = tasks.join_next().await {
         if let Err(error) = ended {
             warn!(%error, "a runner could not be stopped");
         }
     }
-    Ok(living)
+    Ok(running)
 }
 
-/// Runs one stop sequence to its end. The record stays for the cluster; the shim exits.
-async fn end(
+/// Stops one runner and lets its shim exit. The exit record stays on disk, for the next agent to report to the cluster.
+async fn stop_runner(
     launcher: Launcher,
     dir: DataDir,
     key: RunnerKey,
     mut client: Option<Client>,
     reason: &'static str,
 ) {
-    let mut asked: Option<Instant> = None;
+    let mut signalled_at: Option<Instant> = None;
     loop {
         if let Some(client) = client.take() {
             match run_stop_sequence(client, reason).await {
@@ -164,22 +168,23 @@ async fn end(
                 Err(error) => warn!(runner = %key, error = chain(&error), "the shim does not answer"),
             }
         }
-        // `look` also kills a dead shim's leftovers.
-        match look(&launcher, &dir, &key).await {
-            Ok(Found::Live(again, _)) => client = Some(again),
-            Ok(Found::Silent(_, cause)) => {
-                let force = asked.is_some_and(|asked| asked.elapsed() > SILENT_TIMEOUT);
-                asked.get_or_insert_with(Instant::now);
+        // `inspect` also kills the remaining processes of a dead shim.
+        match inspect(&launcher, &dir, &key).await {
+            Ok(Found::Live(reconnected, _)) => client = Some(reconnected),
+            Ok(Found::Unresponsive(_, cause)) => {
+                let force =
+                    signalled_at.is_some_and(|signalled_at| signalled_at.elapsed() > UNRESPONSIVE_TIMEOUT);
+                signalled_at.get_or_insert_with(Instant::now);
                 warn!(runner = %key, cause, force, "the shim does not respond, so it is sent a signal");
                 if let Err(error) = launcher.end(&dir.runner(&key), force) {
-                    warn!(runner = %key, %error, "its directory cannot be read");
+                    warn!(runner = %key, %error, "the runner's directory cannot be read");
                 }
-                tokio::time::sleep(LOOK_PAUSE).await;
+                tokio::time::sleep(SHIM_POLL).await;
             }
-            Ok(Found::Ended(_) | Found::Intent) => return,
+            Ok(Found::Ended(_) | Found::NotStarted) => return,
             Err(error) => {
                 warn!(runner = %key, error, "the state of the runner's directory cannot be determined yet");
-                tokio::time::sleep(LOOK_PAUSE).await;
+                tokio::time::sleep(SHIM_POLL).await;
             }
         }
     }
@@ -187,15 +192,15 @@ async fn end(
 
 async fn run_stop_sequence(client: Client, reason: &str) -> Result<(), ClientError> {
     let mut watch = client.watch();
-    if !is_over(&watch.borrow_and_update().clone()) {
+    if !has_ended(&watch.borrow_and_update().clone()) {
         client.stop(false, reason).await?;
     }
-    while !is_over(&watch.borrow_and_update().clone()) {
+    while !has_ended(&watch.borrow_and_update().clone()) {
         watch.changed().await.map_err(|_| ClientError::Gone)?;
     }
     dismiss(client).await
 }
 
-fn is_over(report: &v1::Observation) -> bool {
+fn has_ended(report: &v1::Observation) -> bool {
     matches!(report.state(), v1::RunnerState::Terminated | v1::RunnerState::Failed)
 }

@@ -1,4 +1,5 @@
-//! Under systemd the default way to stop a unit kills everything in it, shims included.
+//! Checks the agent's systemd unit. By default systemd kills every process of a unit when it stops the unit, which would kill the
+//! runners whenever the agent is restarted.
 
 use std::process::Command;
 

@@ -1,6 +1,8 @@
-//! `trust`: the operator of this host says where the cluster is now, and that any node there with a certificate from the CA is to be
-//! trusted once. For a cluster that was restored from a backup so old that this host does not know its node, or at another address. The
-//! backup may predate the current CA too, so the CA that certified this host is used.
+//! The `trust` command, with which this host's operator gives the agent new node addresses. It is needed when the cluster was restored
+//! at another address, or from a backup so old that this host knows none of its nodes.
+//!
+//! On its next connection the agent accepts any node there that has a certificate from the CA. The backup may predate the cluster's
+//! current CA, so the CA that issued this host's own certificate is used.
 
 use stratavore_certs::Credentials;
 
@@ -13,7 +15,7 @@ use crate::membership::{Gateway, JOIN_FIRST, Membership, Trust};
 /// Where nodes listen for agents by default.
 const QUIC_PORT: u16 = 50052;
 
-/// Replaces the trust bundle; the first welcome brings a new one.
+/// Replaces the stored list of nodes and clears their trusted keys. The first node that accepts the agent sends new ones.
 pub(crate) fn trust(args: &args::Trust) -> Result<String, Failure> {
     let dir = data_dir(&args.data_dir)?;
     let membership = Membership::load(&dir).map_err(|error| Failure::of(Code::Usage, &error, JOIN_FIRST))?;
@@ -33,7 +35,7 @@ pub(crate) fn trust(args: &args::Trust) -> Result<String, Failure> {
         Failure::of(Code::Generic, error, "restore the files of pki/, or join again with a new token")
     };
     Credentials::load(&dir.pki(), "host")
-        .and_then(|present| present.trusting(present.issuer_der())?.save(&dir.pki(), "host"))
+        .and_then(|current| current.trusting(current.issuer_der())?.save(&dir.pki(), "host"))
         .map_err(|error| unusable(&error))?;
     let nodes = (0..)
         .zip(&args.node)

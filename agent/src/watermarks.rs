@@ -1,8 +1,8 @@
-//! The state that must survive the agent's death besides the runners' directories: the highest state index seen and the connection
-//! counter (P14).
+//! Stores two counters that must survive a crash of the agent: how far it has applied the cluster's start requests, and how many
+//! connections it has attempted (rule P14 in docs/protocol.md).
 //!
-//! The file holds two lines of fixed size, each with a checksum, written in turn and in place: a torn write leaves the
-//! other one, one fdatasync makes a value durable, and a full disk cannot stop it.
+//! The file holds two *slots*: lines of fixed size, each with a checksum, that are overwritten alternately. So a torn write leaves the
+//! other slot intact, one fdatasync makes a value durable, and writing works on a full disk.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -16,19 +16,20 @@ use crate::epoch::Epoch;
 /// File name in the data directory.
 pub(crate) const SEEN_FILE: &str = "seen.json";
 
-/// One slot: a sector, the unit that devices write whole.
+/// The size of a slot: one sector, the unit that devices write atomically.
 const SLOT_BYTES: usize = 512;
 const SLOTS: u64 = 2;
 
 /// The durable values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Watermarks {
-    /// Highest state index up to which every start has at least its directory.
+    /// The highest Raft index for which the agent has created the directory of every runner it was told to start.
     pub index: Epoch,
-    /// Number of the newest connection that was tried.
+    /// The number of the agent's latest connection attempt. The cluster refuses a connection with an older number.
     pub connection: u64,
 }
 
+/// One line of the file. `incarnation` and `index` are the two parts of [`Watermarks::index`].
 #[derive(Debug, Serialize, Deserialize)]
 struct Slot {
     incarnation: u64,
@@ -40,7 +41,7 @@ struct Slot {
 }
 
 impl Slot {
-    /// FNV-1a over the numbers: finds a torn sector, defends against nothing else.
+    /// FNV-1a over the numbers. It only has to detect a torn write.
     fn checksum(&self) -> u64 {
         let numbers = [self.incarnation, self.index, self.connection, self.write];
         numbers
@@ -50,7 +51,7 @@ impl Slot {
     }
 }
 
-/// The open file. One owner: the data directory's lock holder.
+/// The open file. Only the process that holds the data directory's lock may use it.
 #[derive(Debug)]
 pub(crate) struct WatermarkFile {
     file: File,
@@ -103,7 +104,7 @@ impl WatermarkFile {
         Ok(fresh)
     }
 
-    /// What is durable.
+    /// The values that are on disk.
     #[must_use]
     pub(crate) const fn value(&self) -> Watermarks {
         self.value
@@ -170,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_write_leaves_the_value_before() {
+    fn a_torn_write_leaves_the_previous_value() {
         let temp = tempfile::tempdir().unwrap();
         let mut file = WatermarkFile::open(temp.path()).unwrap();
         file.save(seen(7)).unwrap();
@@ -181,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_without_intact_record_is_refused_with_the_way_out() {
+    fn a_file_without_an_intact_record_is_refused_with_advice() {
         let temp = tempfile::tempdir().unwrap();
         std::fs::write(temp.path().join(SEEN_FILE), "garbage").unwrap();
         let error = WatermarkFile::open(temp.path()).unwrap_err();

@@ -1,5 +1,5 @@
-//! How long to wait before the next round of dialling: doubling, capped, with full jitter, so that the hosts of a node
-//! that died do not come back together.
+//! Computes how long the agent waits before it dials the nodes again: capped exponential backoff with jitter, so that the hosts of a
+//! node that died do not all reconnect at once.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use std::time::Duration;
 const WAIT_MIN: Duration = Duration::from_millis(200);
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(8);
 
-/// A link that held this long counts as good: the next loss starts from the shortest wait again.
+/// After a connection has lasted this long, the backoff starts from the shortest wait again.
 pub(super) const STABLE_AFTER: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
@@ -20,7 +20,7 @@ impl Backoff {
         self.failures = 0;
     }
 
-    /// The next wait, between [`WAIT_MIN`] and twice the one before, at most [`WAIT_MAX`].
+    /// The next wait: a random time between [`WAIT_MIN`] and a ceiling that doubles with each call, up to [`WAIT_MAX`].
     pub(super) fn next(&mut self) -> Duration {
         let ceiling = WAIT_MIN.saturating_mul(2_u32.saturating_pow(self.failures.min(16))).min(WAIT_MAX);
         self.failures = self.failures.saturating_add(1);
@@ -29,7 +29,7 @@ impl Backoff {
     }
 }
 
-/// Without randomness the midpoint is enough: this value is not a secret.
+/// A random number, or the midpoint if the system has no randomness; jitter need not be unpredictable.
 fn random() -> u32 {
     getrandom::u32().unwrap_or(u32::MAX / 2)
 }

@@ -1,4 +1,5 @@
-//! Renewal of this host's certificate over the live connection, with the key that is registered.
+//! Keeps this host's TLS credentials current. It renews the host's certificate over the existing connection to a node, for the same
+//! key, and switches to a new CA when the cluster has one.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use crate::data_dir::DataDir;
 /// How often the certificate's age is checked; a refused renewal is retried at the same interval.
 pub(super) const CHECK_PERIOD: Duration = Duration::from_secs(600);
 
-/// The request, once two thirds of the lifetime have passed.
+/// Builds a renewal request once two thirds of the certificate's lifetime have passed.
 pub(super) fn request_if_due(credentials: &Credentials) -> Option<v1::AgentMessage> {
     let now_s = u64::try_from(clock::unix_ms() / 1000).unwrap_or(0);
     let due = credentials.validity().is_ok_and(|validity| validity.renewal_due(now_s));
@@ -32,10 +33,10 @@ pub(super) fn request_if_due(credentials: &Credentials) -> Option<v1::AgentMessa
     }
 }
 
-/// Checks and stores the answer; the credentials of the next connection, or `None` when it is refused.
+/// Checks and stores the node's answer. Returns the credentials for the next connection, or `None` if the renewal failed.
 pub(super) fn accept(
     dir: &DataDir,
-    present: &Credentials,
+    current: &Credentials,
     response: &v1::CertificateResponse,
 ) -> Option<Credentials> {
     if !response.error.is_empty() {
@@ -46,12 +47,12 @@ pub(super) fn accept(
         return None;
     }
     // Nodes of the first release sign with the only existing CA, and do not resend it.
-    let issuer: &[u8] = if response.ca_der.is_empty() { present.issuer_der() } else { &response.ca_der };
-    let renewed = present
+    let issuer: &[u8] = if response.ca_der.is_empty() { current.issuer_der() } else { &response.ca_der };
+    let renewed = current
         .renewed(issuer, &response.certificate_der)
         .and_then(|renewed| renewed.save(&dir.pki(), "host").map(|()| renewed));
     match renewed {
-        Ok(renewed) if renewed.identity() == present.identity() => {
+        Ok(renewed) if renewed.identity() == current.identity() => {
             info!("the host's certificate is renewed");
             Some(renewed)
         }
@@ -66,13 +67,13 @@ pub(super) fn accept(
     }
 }
 
-/// Adopts the CA of an accepted welcome, if it differs from the one this host trusts: a cluster changes it when a node was removed
-/// (P18). It applies only while the host has no list of keys.
-pub(super) fn follow_ca(dir: &DataDir, present: &Credentials, ca_der: &[u8]) -> Option<Credentials> {
-    if ca_der.is_empty() || *ca_der == **present.ca_der() {
+/// Trusts the CA that a node announced when it accepted this host, if it is a new one: the cluster changes its CA when a node was
+/// removed (rule P18 in docs/protocol.md). The CA decides which nodes are accepted only while the host has no list of node keys.
+pub(super) fn follow_ca(dir: &DataDir, current: &Credentials, ca_der: &[u8]) -> Option<Credentials> {
+    if ca_der.is_empty() || *ca_der == **current.ca_der() {
         return None;
     }
-    let trusting = present.trusting(ca_der);
+    let trusting = current.trusting(ca_der);
     match trusting.and_then(|trusting| trusting.save(&dir.pki(), "host").map(|()| trusting)) {
         Ok(trusting) => {
             info!("the cluster has another CA, which this host trusts from now on");

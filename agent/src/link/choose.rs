@@ -1,8 +1,8 @@
-//! Which node to dial next.
+//! Decides in which order the agent dials the nodes.
 
 use crate::membership::Gateway;
 
-/// Nodes in the order to dial them: as the cluster ordered them for this host, `avoid` last: a retry goes elsewhere.
+/// Keeps the order that the cluster assigned to this host, but puts `avoid` last, so that a retry goes to another node first.
 pub(super) fn order(nodes: &[Gateway], avoid: Option<u64>) -> Vec<Gateway> {
     let mut order: Vec<Gateway> = nodes.to_vec();
     order.sort_by_key(|node| avoid == Some(node.id));
@@ -18,7 +18,7 @@ mod tests {
     }
 
     #[test]
-    fn the_order_of_the_cluster_stands_but_the_node_that_failed_comes_last() {
+    fn the_assigned_order_is_kept_but_the_node_that_failed_comes_last() {
         let ids = |order: Vec<Gateway>| order.iter().map(|node| node.id).collect::<Vec<_>>();
         let mut nodes = nodes(3);
         nodes.reverse();

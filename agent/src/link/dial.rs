@@ -1,4 +1,9 @@
-//! One connection to one node, up to its welcome.
+//! Establishes a *link*, a QUIC connection from this agent to a node (its *gateway*). After the TLS handshake the agent sends a *hello*
+//! message, and the node accepts it with a *welcome*. Each hello has a connection number, and the cluster refuses connections older
+//! than the newest hello.
+//!
+//! The cluster's *incarnation* is a number that each restore or forced recovery raises. A host *follows* one incarnation, and switches
+//! to a later one only when no node of its own has answered for a while.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -15,8 +20,8 @@ use quinn::{
 use stratavore_certs::tls::{self, Refusal};
 use stratavore_certs::{Credentials, SpkiHash};
 use stratavore_proto::frame::{self, FrameError, FrameReader};
-use stratavore_proto::v1::agent_message::Message as Up;
-use stratavore_proto::v1::node_message::Message as Down;
+use stratavore_proto::v1::agent_message::Message as ToNode;
+use stratavore_proto::v1::node_message::Message as FromNode;
 use stratavore_proto::{v1, window};
 use stratavore_settings::chain;
 use tokio::sync::{mpsc, oneshot};
@@ -28,24 +33,25 @@ use crate::membership::{Gateway, Trust};
 use crate::shell::Input;
 use crate::streams::{PRIORITY_CONTROL, STREAMS_MAX};
 
-/// An unresponsive port gives no error before the idle timeout. Other nodes are tried in parallel long before; this timeout is for a
-/// node that must admit thousands of agents at once, and whose work on an abandoned handshake is lost.
+/// The time limit of a handshake; a dead UDP port would give no error before the idle timeout. It is long because a node may have to
+/// admit thousands of agents at once, and its work on an abandoned handshake is lost. Other nodes are tried in parallel much sooner.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(6);
-/// Between the starts of two handshakes: many round trips, far less than the timeout of one to a dead node.
+/// The delay before the next node is dialled in parallel: many round trips, but far less than [`HANDSHAKE_TIMEOUT`].
 const HEAD_START: Duration = Duration::from_millis(400);
-/// The gateway answers a hello after a commit, which may take an election.
+/// How long to wait for the welcome. The node sends it only after a Raft commit, which may have to wait for an election.
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(10);
-/// Sent by this side only; three get lost before the connection counts as dead.
+/// The interval of keep-alive packets, which only the agent sends. Three must be lost before the idle timeout ends the connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(45);
-/// Guess before the first measurement: a host and its cluster are near each other; wrong guesses cost one repeat.
+/// The round-trip time that is assumed before the first measurement. Hosts are usually near their cluster, and a wrong guess costs one
+/// retransmission.
 const INITIAL_RTT: Duration = Duration::from_millis(50);
-/// Largest packet tried, which Ethernet carries, and the smallest step towards it: two probes. A search up to jumbo frames
-/// takes nine of up to 9 KB each, from every agent of a node that has died, all at once.
+/// The largest packet size that MTU discovery tries (Ethernet's), and its smallest step; together they allow two probes. A search up to
+/// jumbo frames would take nine probes of up to 9 KB, from all agents of a dead node at once.
 const MTU_MAX: u16 = 1452;
 const MTU_STEP: u16 = 126;
 
-/// Refusal code from a later incarnation than the one this host follows.
+/// The code with which a node of a later incarnation refuses this host.
 const CODE_LATER: &str = "later_incarnation";
 
 /// QUIC carries TLS alerts as the transport errors 0x100 to 0x1ff.
@@ -59,10 +65,10 @@ pub(super) struct Welcomed {
     pub(super) send: SendStream,
     pub(super) reader: FrameReader<RecvStream>,
     pub(super) welcome: Box<v1::Welcome>,
-    /// The number that the hello carried; names the link.
+    /// The connection number of the hello, which identifies the link.
     pub(super) serial: u64,
     /// Messages that arrived after the welcome and have not been handled.
-    pub(super) early: Vec<Down>,
+    pub(super) early: Vec<FromNode>,
 }
 
 /// Why there is no link to one node.
@@ -79,7 +85,7 @@ pub(super) enum DialError {
     #[error("the address cannot be dialled")]
     Connect(#[from] quinn::ConnectError),
     #[error("no answer within {} s; is UDP to that port open?", HANDSHAKE_TIMEOUT.as_secs())]
-    Silent,
+    Timeout,
     #[error("connected, but no welcome within {} s", WELCOME_TIMEOUT.as_secs())]
     NoWelcome,
     #[error(transparent)]
@@ -93,7 +99,7 @@ pub(super) enum DialError {
     #[error("not followed: {0}")]
     NotFollowed(String),
     #[error("ignored while nodes of the current incarnation may still be up: {0}")]
-    Later(String),
+    LaterIncarnation(String),
     #[error("the agent cannot make its hello now")]
     NoHello,
 }
@@ -104,7 +110,8 @@ impl From<ConnectionError> for DialError {
     }
 }
 
-/// The node's TLS rejection, read from a connection's close. Our own rejection of the node is a transport error with its text.
+/// The TLS alert with which the node closed the connection, if any. If this agent rejected the node instead, the error is a transport
+/// error and this returns `None`.
 pub(super) fn refusal(error: &ConnectionError) -> Option<Refusal> {
     let ConnectionError::ConnectionClosed(close) = error else { return None };
     let code = u64::from(close.error_code);
@@ -112,12 +119,13 @@ pub(super) fn refusal(error: &ConnectionError) -> Option<Refusal> {
     alert.map(Refusal::from_alert)
 }
 
-/// The state that each dial needs, copied at its start.
+/// Dials nodes, with a copy of the credentials and settings.
 #[derive(Debug, Clone)]
 pub(super) struct Dialer {
     pub(super) credentials: Arc<Credentials>,
     pub(super) trust: Trust,
     pub(super) followed: FollowedIncarnation,
+    /// Whether to use UDP generic segmentation offload.
     pub(super) gso: bool,
     pub(super) inputs: mpsc::Sender<Input>,
 }
@@ -130,65 +138,66 @@ struct Handshaken {
 }
 
 impl Dialer {
-    /// Tries the nodes in `order` until one welcomes this host; `None` when none does. Nodes of a later incarnation come last, and only
-    /// when the followed incarnation is lost (P1). `greeting` is notified before a hello is sent: from then on older connections may be
-    /// refused (P14).
+    /// Tries the nodes in `order` until one welcomes this host; `None` when none does. Nodes of a later incarnation are tried last, and
+    /// only when the followed incarnation no longer answers (rule P1 in docs/protocol.md). `hello_sent` is set before a hello is sent:
+    /// from then on the cluster may refuse older connections (rule P14).
     ///
     /// # Errors
-    /// [`Refusal::Revoked`] when a node reports it and none welcomes this host: a later incarnation does not know the others' decisions.
-    pub(super) async fn round(
+    /// [`Revoked`] when some node says that this host was removed and no node welcomes it. One node's word is not enough, since it may
+    /// belong to another incarnation.
+    pub(super) async fn dial_round(
         &self,
         order: Vec<Gateway>,
-        greeting: &AtomicBool,
+        hello_sent: &AtomicBool,
     ) -> Result<Option<Welcomed>, Revoked> {
-        let mut seen = RoundFindings::default();
-        let mut found = self.pass(order, self.trust.incarnation, greeting, &mut seen).await;
-        if found.is_none() && !seen.later.is_empty() {
-            if self.followed.is_lost() {
-                let later = std::mem::take(&mut seen.later);
-                found = self.pass(later, ANY_INCARNATION, greeting, &mut seen).await;
+        let mut findings = RoundFindings::default();
+        let mut found = self.try_nodes(order, self.trust.incarnation, hello_sent, &mut findings).await;
+        if found.is_none() && !findings.later.is_empty() {
+            if self.followed.has_timed_out() {
+                let later = std::mem::take(&mut findings.later);
+                found = self.try_nodes(later, ANY_INCARNATION, hello_sent, &mut findings).await;
             } else {
                 info!("only nodes of a later incarnation answer; waiting for those of the current one");
             }
         }
-        if found.is_none() && seen.unknown {
+        if found.is_none() && findings.unknown {
             warn!(
                 "no node that answers knows this host. If that stays so, the cluster was restored from a backup that is older \
                  than this host. Runners go on; stop this agent, run `stratavore-agent join --again` with a new token, and \
                  start it again"
             );
         }
-        if found.is_none() && seen.revoked { Err(Revoked) } else { Ok(found) }
+        if found.is_none() && findings.revoked { Err(Revoked) } else { Ok(found) }
     }
 
-    /// One pass over `order`, as a host that follows `follows`.
-    async fn pass(
+    /// Tries each node in `order` once. `follows` is the incarnation that the hello names.
+    async fn try_nodes(
         &self,
         mut order: Vec<Gateway>,
         follows: u64,
-        greeting: &AtomicBool,
-        seen: &mut RoundFindings,
+        hello_sent: &AtomicBool,
+        findings: &mut RoundFindings,
     ) -> Option<Welcomed> {
         while !order.is_empty() {
-            let handshaken = self.first(&order, seen).await?;
+            let handshaken = self.first_handshake(&order, findings).await?;
             let node = handshaken.node.clone();
             order.retain(|other| other.id != node.id);
             let Gateway { id, quic } = &node;
-            match self.greet(handshaken, follows, greeting).await {
+            match self.exchange_hello(handshaken, follows, hello_sent).await {
                 Ok(welcomed) => {
                     info!(node = id, address = quic, "welcomed");
                     return Some(welcomed);
                 }
-                Err(DialError::Refused(Refusal::Revoked)) => seen.revoked = true,
+                Err(DialError::Refused(Refusal::Revoked)) => findings.revoked = true,
                 Err(error) => {
-                    seen.refused(&error);
+                    findings.record_error(&error);
                     warn!(node = id, address = quic, error = chain(&error), "no link");
                     match error {
-                        DialError::Later(_) => seen.later.push(node),
+                        DialError::LaterIncarnation(_) => findings.later.push(node),
                         DialError::ByNode { code, .. }
                             if follows != ANY_INCARNATION && is_decision(&code) =>
                         {
-                            self.followed.has_answered();
+                            self.followed.record_answer();
                         }
                         _ => {}
                     }
@@ -198,43 +207,43 @@ impl Dialer {
         None
     }
 
-    /// The first node that completes a handshake. Dead nodes give no sign, so the next node is tried in parallel with a slow one;
-    /// earlier nodes each have a head start.
-    async fn first(&self, order: &[Gateway], seen: &mut RoundFindings) -> Option<Handshaken> {
+    /// The first node that completes a handshake. A dead node sends no error, so after [`HEAD_START`] the next node is dialled in
+    /// parallel.
+    async fn first_handshake(&self, order: &[Gateway], findings: &mut RoundFindings) -> Option<Handshaken> {
         let mut waiting = order.iter();
         let mut racing = FuturesUnordered::new();
-        racing.push(self.shake(waiting.next()?));
+        racing.push(self.handshake(waiting.next()?));
         loop {
             tokio::select! {
                 Some((node, handshaken)) = racing.next() => match handshaken {
                     Ok(handshaken) => return Some(handshaken),
                     Err(error) => {
-                        seen.refused(&error);
+                        findings.record_error(&error);
                         warn!(node = node.id, address = node.quic, error = chain(&error), "no link");
                         match waiting.next() {
-                            Some(next) => racing.push(self.shake(next)),
+                            Some(next) => racing.push(self.handshake(next)),
                             None if racing.is_empty() => return None,
                             None => {}
                         }
                     }
                 },
                 () = tokio::time::sleep(HEAD_START), if waiting.len() > 0 => {
-                    racing.extend(waiting.next().map(|next| self.shake(next)));
+                    racing.extend(waiting.next().map(|next| self.handshake(next)));
                 }
             }
         }
     }
 
-    async fn shake<'a>(&self, node: &'a Gateway) -> (&'a Gateway, Result<Handshaken, DialError>) {
-        (node, self.shake_any(node).await)
+    async fn handshake<'a>(&self, node: &'a Gateway) -> (&'a Gateway, Result<Handshaken, DialError>) {
+        (node, self.handshake_any_address(node).await)
     }
 
-    async fn shake_any(&self, node: &Gateway) -> Result<Handshaken, DialError> {
+    async fn handshake_any_address(&self, node: &Gateway) -> Result<Handshaken, DialError> {
         let mut last = DialError::NoAddress;
         for address in tokio::net::lookup_host(&node.quic).await.map_err(DialError::Resolve)? {
-            match self.shake_address(node, address).await {
-                // Nothing answered: the name may have an address of another family.
-                Err(error @ (DialError::Silent | DialError::Connect(_) | DialError::Socket(_))) => {
+            match self.handshake_address(node, address).await {
+                // Try the name's next address, which may be of the other IP version.
+                Err(error @ (DialError::Timeout | DialError::Connect(_) | DialError::Socket(_))) => {
                     last = error
                 }
                 decided => return decided,
@@ -243,34 +252,38 @@ impl Dialer {
         Err(last)
     }
 
-    async fn shake_address(&self, node: &Gateway, address: SocketAddr) -> Result<Handshaken, DialError> {
+    async fn handshake_address(&self, node: &Gateway, address: SocketAddr) -> Result<Handshaken, DialError> {
         let endpoint = endpoint(address, &self.credentials, self.trust.keys(), self.gso)?;
         let connecting = endpoint.connect(address, tls::SERVER_NAME)?;
-        let connection = timeout(HANDSHAKE_TIMEOUT, connecting).await.map_err(|_| DialError::Silent)??;
+        let connection = timeout(HANDSHAKE_TIMEOUT, connecting).await.map_err(|_| DialError::Timeout)??;
         Ok(Handshaken { node: node.clone(), endpoint, connection })
     }
 
-    async fn greet(
+    async fn exchange_hello(
         &self,
         handshaken: Handshaken,
         follows: u64,
-        greeting: &AtomicBool,
+        hello_sent: &AtomicBool,
     ) -> Result<Welcomed, DialError> {
         let Handshaken { node, endpoint, connection } = handshaken;
-        greeting.store(true, Ordering::Relaxed);
+        hello_sent.store(true, Ordering::Relaxed);
         // Our side of the handshake is done; the node's first reply shows whether it accepts our certificate.
-        let greeted = timeout(WELCOME_TIMEOUT, greet(&connection, &self.inputs, &self.trust, follows)).await;
-        match greeted.unwrap_or(Err(DialError::NoWelcome)) {
+        let exchanged =
+            timeout(WELCOME_TIMEOUT, exchange_hello(&connection, &self.inputs, &self.trust, follows)).await;
+        match exchanged.unwrap_or(Err(DialError::NoWelcome)) {
             Ok((send, reader, welcome, serial)) => {
                 let node = node.id;
                 Ok(Welcomed { node, endpoint, connection, send, reader, welcome, serial, early: Vec::new() })
             }
             Err(error) => {
-                // The close reason is more informative than a broken stream, and less than the node's own reply.
+                // Report the most informative error: the node's own reply, else the reason for the close, else the stream's error.
                 let error = match (error, connection.close_reason()) {
-                    (told @ (DialError::Later(_) | DialError::ByNode { .. } | DialError::Refused(_)), _) => {
-                        told
-                    }
+                    (
+                        node_reply @ (DialError::LaterIncarnation(_)
+                        | DialError::ByNode { .. }
+                        | DialError::Refused(_)),
+                        _,
+                    ) => node_reply,
                     (_, Some(reason)) => reason.into(),
                     (error, None) => error,
                 };
@@ -285,10 +298,10 @@ impl Dialer {
 #[derive(Debug)]
 pub(super) struct Revoked;
 
-/// A host that follows this accepts any incarnation that it finds, except an older one.
+/// In place of an incarnation number: accept any incarnation except an older one.
 const ANY_INCARNATION: u64 = 0;
 
-/// What a round found besides a welcome.
+/// What one round of dialling has learnt from the nodes that did not welcome this host.
 #[derive(Default)]
 struct RoundFindings {
     /// Nodes of a later incarnation than the one that is followed.
@@ -300,48 +313,51 @@ struct RoundFindings {
 }
 
 impl RoundFindings {
-    fn refused(&mut self, error: &DialError) {
+    fn record_error(&mut self, error: &DialError) {
         self.revoked |= matches!(error, DialError::Refused(Refusal::Revoked));
         self.unknown |= matches!(error, DialError::Refused(Refusal::UnknownKey));
     }
 }
 
-type Greeted = (SendStream, FrameReader<RecvStream>, Box<v1::Welcome>, u64);
+type HelloResult = (SendStream, FrameReader<RecvStream>, Box<v1::Welcome>, u64);
 
-async fn greet(
+async fn exchange_hello(
     connection: &quinn::Connection,
     inputs: &mpsc::Sender<Input>,
     trust: &Trust,
     follows: u64,
-) -> Result<Greeted, DialError> {
-    let hello = ask(inputs, Input::Hello).await.ok_or(DialError::NoHello)?;
+) -> Result<HelloResult, DialError> {
+    let hello = query_shell(inputs, Input::Hello).await.ok_or(DialError::NoHello)?;
     let hello = v1::Hello { follows, ..hello };
     let serial = hello.connection;
     let (mut send, recv) = connection.open_bi().await?;
     let _closed = send.set_priority(PRIORITY_CONTROL);
-    frame::write(&mut send, &v1::AgentMessage { message: Some(Up::Hello(hello)) }).await?;
+    frame::write(&mut send, &v1::AgentMessage { message: Some(ToNode::Hello(hello)) }).await?;
     let mut reader = FrameReader::new(recv);
     let answer = reader.next::<v1::NodeMessage>().await?.ok_or(FrameError::Truncated)?;
     match answer.message {
         // A node of the first release does not check the incarnation.
-        Some(Down::Welcome(welcome)) if follows != ANY_INCARNATION && welcome.incarnation > follows => {
-            Err(DialError::Later(format!("it is at incarnation {}", welcome.incarnation)))
+        Some(FromNode::Welcome(welcome)) if follows != ANY_INCARNATION && welcome.incarnation > follows => {
+            Err(DialError::LaterIncarnation(format!("it is at incarnation {}", welcome.incarnation)))
         }
-        Some(Down::Welcome(welcome)) => {
+        Some(FromNode::Welcome(welcome)) => {
             let welcome = Box::new(welcome);
             trust.check_incarnation(&welcome).map_err(DialError::NotFollowed)?;
-            let check =
-                ask(inputs, |reply| Input::Check(welcome.clone(), reply)).await.ok_or(DialError::NoHello)?;
+            let check = query_shell(inputs, |reply| Input::CheckWelcome(welcome.clone(), reply))
+                .await
+                .ok_or(DialError::NoHello)?;
             check.map_err(DialError::NotFollowed)?;
             Ok((send, reader, welcome, serial))
         }
-        Some(Down::Refused(refused)) if refused.code == CODE_LATER => Err(DialError::Later(refused.message)),
-        Some(Down::Refused(refused)) => {
+        Some(FromNode::Refused(refused)) if refused.code == CODE_LATER => {
+            Err(DialError::LaterIncarnation(refused.message))
+        }
+        Some(FromNode::Refused(refused)) => {
             let error = DialError::ByNode { code: refused.code.clone(), message: refused.message.clone() };
-            let _ended = inputs.send(Input::Message(serial, Down::Refused(refused))).await;
+            let _ended = inputs.send(Input::Message(serial, FromNode::Refused(refused))).await;
             Err(error)
         }
-        Some(Down::Removed(_)) => Err(DialError::Refused(Refusal::Revoked)),
+        Some(FromNode::Removed(_)) => Err(DialError::Refused(Refusal::Revoked)),
         _ => Err(DialError::ByNode {
             code: "protocol".into(),
             message: "the first answer is no welcome".into(),
@@ -349,8 +365,8 @@ async fn greet(
     }
 }
 
-/// Asks the shell; `None` when it does not answer.
-pub(super) async fn ask<T>(
+/// Sends a request to the task that supervises the runners and awaits its reply; `None` when there is no reply.
+pub(super) async fn query_shell<T>(
     inputs: &mpsc::Sender<Input>,
     input: impl FnOnce(oneshot::Sender<T>) -> Input,
 ) -> Option<T> {
@@ -359,7 +375,7 @@ pub(super) async fn ask<T>(
     answer.await.ok()
 }
 
-/// A fresh socket per connection follows changes of the host's own addresses.
+/// Creates the QUIC endpoint. Each connection gets a new socket, so that a change of the host's own addresses takes effect.
 fn endpoint(
     remote: SocketAddr,
     credentials: &Credentials,
@@ -390,7 +406,7 @@ fn transport(gso: bool) -> TransportConfig {
         .initial_rtt(INITIAL_RTT)
         .mtu_discovery_config(Some(mtu))
         .enable_segmentation_offload(gso)
-        // quinn returns credit for closed streams to the peer only in batches of an eighth.
+        // The limit has a margin, because quinn returns the credit for closed streams to the peer only in batches of an eighth.
         .max_concurrent_bidi_streams(VarInt::from_u32(STREAMS_MAX as u32 * 5 / 4))
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .stream_receive_window(VarInt::from_u32(window::STREAM_BYTES))

@@ -1,4 +1,8 @@
-//! Failover to another node while the current link stays up (P17): dial, receive a welcome, get a renewal answered.
+//! Fails over to another node while the current *link* (connection to a node) stays up (rule P17 in docs/protocol.md). The agent dials
+//! another node, sends its *hello* message, receives the node's *welcome*, and then tests the node with a lease renewal. It switches
+//! only when the answer, a *grant*, arrives.
+//!
+//! Once the agent has sent a hello on a new connection, the cluster may refuse the older one.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,25 +10,25 @@ use std::time::Duration;
 
 use stratavore_proto::frame;
 use stratavore_proto::v1;
-use stratavore_proto::v1::agent_message::Message as Up;
-use stratavore_proto::v1::node_message::Message as Down;
+use stratavore_proto::v1::agent_message::Message as ToNode;
+use stratavore_proto::v1::node_message::Message as FromNode;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::backoff::Backoff;
 use super::choose;
-use super::dial::{Dialer, Revoked, Welcomed, ask};
+use super::dial::{Dialer, Revoked, Welcomed, query_shell};
 use crate::shell::Input;
 use crate::supervisor::MoveKind;
 
-/// Renewal periods that a new node has for its first grant; the same as the current node had.
+/// How many renewal periods a new node has to send its first grant; the current node had as many.
 const TRIAL_PERIODS: u32 = 2;
 
-/// The shortest trial: two periods of the default.
+/// The least time that a new node has for that: two default renewal periods.
 const TRIAL_MIN: Duration = Duration::from_secs(4);
 
-/// Messages that may come before that grant.
+/// The most messages that are buffered while the agent waits for that grant.
 const EARLY_MAX: usize = 256;
 
 /// One failover attempt, aborted when dropped.
@@ -32,73 +36,73 @@ const EARLY_MAX: usize = 256;
 pub(super) struct Failover {
     task: JoinSet<Result<Box<Welcomed>, Revoked>>,
     kind: MoveKind,
-    greeted: Arc<AtomicBool>,
+    hello_sent: Arc<AtomicBool>,
 }
 
 impl Failover {
-    /// Looks for a node other than `present` until one is found. `greeted`: some node was sent a hello after the current one.
-    pub(super) fn start(dialer: Dialer, present: u64, kind: MoveKind, greeted: bool) -> Self {
-        let greeted = Arc::new(AtomicBool::new(greeted));
+    /// Starts to search for a node to replace the node `current`. `hello_sent` says that an earlier attempt has already sent a hello.
+    pub(super) fn start(dialer: Dialer, current: u64, kind: MoveKind, hello_sent: bool) -> Self {
+        let hello_sent = Arc::new(AtomicBool::new(hello_sent));
         let mut task = JoinSet::new();
-        task.spawn(find(dialer, present, kind, Arc::clone(&greeted)));
-        Self { task, kind, greeted }
+        task.spawn(find_node(dialer, current, kind, Arc::clone(&hello_sent)));
+        Self { task, kind, hello_sent }
     }
 
-    /// The link that was found. Cancel-safe.
+    /// Waits for the new link. Cancel-safe.
     pub(super) async fn found(&mut self) -> Option<Result<Box<Welcomed>, Revoked>> {
         self.task.join_next().await.and_then(Result::ok)
     }
 
-    /// Whether a request of that kind covers nodes that this failover does not.
+    /// Whether a new failover of `kind` must replace this one. Only a failover from an unresponsive node also redials that same node.
     pub(super) fn is_superseded_by(&self, kind: MoveKind) -> bool {
         self.kind != MoveKind::Silent && kind == MoveKind::Silent
     }
 
-    /// The current link has answered a renewal. True when that makes the failover unnecessary: the link was unresponsive and has
-    /// recovered. Once another node has been sent a hello, the current connection's number is no longer the newest (P14), and the other
-    /// node is followed if it answers.
+    /// Whether this failover can be cancelled now that the current link has answered a renewal. That is so if it began because the link
+    /// was unresponsive, and it has not sent a hello yet (rule P14).
     pub(super) fn is_obsolete(&self) -> bool {
-        self.kind == MoveKind::Silent && !self.has_greeted()
+        self.kind == MoveKind::Silent && !self.has_sent_hello()
     }
 
-    /// Whether another node has been sent a hello since the current link.
-    pub(super) fn has_greeted(&self) -> bool {
-        self.greeted.load(Ordering::Relaxed)
+    /// Whether a hello has been sent since the current link was established.
+    pub(super) fn has_sent_hello(&self) -> bool {
+        self.hello_sent.load(Ordering::Relaxed)
     }
 }
 
-async fn find(
+async fn find_node(
     dialer: Dialer,
-    present: u64,
+    current: u64,
     kind: MoveKind,
-    greeted: Arc<AtomicBool>,
+    hello_sent: Arc<AtomicBool>,
 ) -> Result<Box<Welcomed>, Revoked> {
     let mut backoff = Backoff::default();
     loop {
-        let mut order = choose::order(&dialer.trust.nodes, Some(present));
-        // A node that says it has no leader has none on a new connection either.
-        order.retain(|node| kind == MoveKind::Silent || node.id != present);
-        if let Some(welcomed) = dialer.round(order, &greeted).await? {
+        let mut order = choose::order(&dialer.trust.nodes, Some(current));
+        // A node that has no leader or is stopping would be no better on a new connection.
+        order.retain(|node| kind == MoveKind::Silent || node.id != current);
+        if let Some(welcomed) = dialer.dial_round(order, &hello_sent).await? {
             if kind == MoveKind::Leaving {
                 return Ok(Box::new(welcomed));
             }
-            if let Some(proven) = prove(&dialer, welcomed).await {
-                return Ok(Box::new(proven));
+            if let Some(tested) = test_with_renewal(&dialer, welcomed).await {
+                return Ok(Box::new(tested));
             }
         }
         tokio::time::sleep(backoff.next()).await;
     }
 }
 
-/// Gets a renewal answered by the new node; its other messages are kept for later.
-async fn prove(dialer: &Dialer, mut welcomed: Welcomed) -> Option<Welcomed> {
+/// Sends a renewal to the new node, and returns the connection if the node grants it. Its other messages are kept in `early`.
+async fn test_with_renewal(dialer: &Dialer, mut welcomed: Welcomed) -> Option<Welcomed> {
     let host_epoch = welcomed.welcome.host_epoch;
-    let renewal = ask(&dialer.inputs, |reply| Input::Renewal(host_epoch, reply)).await?;
-    // Under another host epoch there is nothing to renew yet; that the epoch was committed is proof enough.
+    let renewal = query_shell(&dialer.inputs, |reply| Input::Renewal(host_epoch, reply)).await?;
+    // The node has just readmitted this host under a new lease, so there is nothing to renew yet. That commit already shows that the
+    // node has a leader.
     let Some(renewal) = renewal else { return Some(welcomed) };
     let period = Duration::from_millis(welcomed.welcome.renew_ms);
     let limit = period.saturating_mul(TRIAL_PERIODS).max(TRIAL_MIN);
-    match timeout(limit, granted(&mut welcomed, renewal)).await {
+    match timeout(limit, await_grant(&mut welcomed, renewal)).await {
         Ok(true) => {
             info!(node = welcomed.node, "the other node answers; the link moves");
             Some(welcomed)
@@ -111,18 +115,18 @@ async fn prove(dialer: &Dialer, mut welcomed: Welcomed) -> Option<Welcomed> {
     }
 }
 
-async fn granted(welcomed: &mut Welcomed, renewal: v1::Renewal) -> bool {
-    let message = v1::AgentMessage { message: Some(Up::Renewal(renewal)) };
+async fn await_grant(welcomed: &mut Welcomed, renewal: v1::Renewal) -> bool {
+    let message = v1::AgentMessage { message: Some(ToNode::Renewal(renewal)) };
     if frame::write(&mut welcomed.send, &message).await.is_err() {
         return false;
     }
     while welcomed.early.len() < EARLY_MAX {
         let Ok(Some(message)) = welcomed.reader.next::<v1::NodeMessage>().await else { return false };
         let Some(message) = message.message else { continue };
-        let over = matches!(message, Down::Refused(_) | Down::Removed(_) | Down::GoAway(_));
-        let granted = matches!(message, Down::Grant(_));
+        let rejected = matches!(message, FromNode::Refused(_) | FromNode::Removed(_) | FromNode::GoAway(_));
+        let granted = matches!(message, FromNode::Grant(_));
         welcomed.early.push(message);
-        if over || granted {
+        if rejected || granted {
             return granted;
         }
     }

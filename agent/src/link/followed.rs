@@ -1,53 +1,61 @@
-//! P1: a host stays with the incarnation that it follows for as long as its nodes answer. A later one may have been created from a
-//! backup, or from a member that was cut off, while a quorum of the old nodes still serves.
+//! Decides when a host may switch to a later incarnation of its cluster. The cluster's *incarnation* is a number that each restore or
+//! forced recovery raises.
+//!
+//! A host stays with the incarnation that it *follows* for as long as that one's nodes answer, because a later one may have been
+//! created from a backup, or from a node that was cut off, while a quorum of the old nodes is still serving (rule P1 in
+//! docs/protocol.md).
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How long all its nodes must be unresponsive before another incarnation is followed: several elections.
+/// How long all nodes of the followed incarnation must be unresponsive before the host may switch: enough for several elections.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Whether a refusal with this code is a decision of the cluster, which only a serving cluster can make.
+/// Whether a refusal with this code shows that the cluster is serving, because it takes a quorum to decide it.
 #[must_use]
+// RENAME: proves_quorum
 pub fn is_decision(code: &str) -> bool {
     ["fenced", "stale_connection", "duplicate_host", "too_many"].contains(&code)
 }
 
 /// Whether another incarnation may be followed when no node of the current one has answered for this long.
 #[must_use]
+// RENAME: may_switch_incarnation
 pub const fn may_be_left(silent: Duration) -> bool {
     silent.as_nanos() >= TIMEOUT.as_nanos()
 }
 
-/// When a node of the followed incarnation last answered a renewal or a hello, even with a refusal. Shared by all dialers.
+/// When a node of the followed incarnation last answered a lease renewal or a connection request, even with a refusal. Clones share the
+/// value.
 #[derive(Debug, Clone)]
 pub(super) struct FollowedIncarnation {
     answered: Arc<Mutex<Instant>>,
 }
 
 impl FollowedIncarnation {
-    /// A host that has just started gives the old nodes the same time.
+    /// Starts the timeout now, so that a newly started agent also waits for the nodes of its incarnation.
     pub(super) fn new() -> Self {
         Self { answered: Arc::new(Mutex::new(Instant::now())) }
     }
 
-    pub(super) fn has_answered(&self) {
-        self.has_allowed(Duration::ZERO);
+    pub(super) fn record_answer(&self) {
+        self.record_idle_grant(Duration::ZERO);
     }
 
-    /// Records a reply that lets this host pause: while it sends no requests, no node counts as unresponsive.
-    pub(super) fn has_allowed(&self, pause: Duration) {
+    /// Records an answer that lets this host pause its renewals. The timeout starts after the pause, since the host sends nothing until
+    /// then.
+    pub(super) fn record_idle_grant(&self, pause: Duration) {
         *self.answered.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now() + pause;
     }
 
     /// Whether another incarnation may be followed.
-    pub(super) fn is_lost(&self) -> bool {
-        self.is_lost_at(Instant::now())
+    pub(super) fn has_timed_out(&self) -> bool {
+        self.has_timed_out_at(Instant::now())
     }
 
-    fn is_lost_at(&self, now: Instant) -> bool {
+    fn has_timed_out_at(&self, now: Instant) -> bool {
         let answered = *self.answered.lock().unwrap_or_else(PoisonError::into_inner);
         may_be_left(now.saturating_duration_since(answered))
     }
@@ -58,20 +66,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn p1_who_is_refused_by_his_own_cluster_has_had_an_answer() {
+    fn p1_a_refusal_by_the_followed_cluster_counts_as_an_answer() {
         assert!(is_decision("duplicate_host") && is_decision("stale_connection"));
         assert!(!is_decision("unavailable"), "a node without a leader decides nothing");
-        assert!(!is_decision("later_incarnation"), "that one is not his own");
+        assert!(!is_decision("later_incarnation"), "that node is not of the followed incarnation");
     }
 
     #[test]
-    fn p1_an_incarnation_is_given_up_when_nobody_of_it_has_answered_for_long() {
+    fn p1_an_incarnation_times_out_when_none_of_its_nodes_answers() {
         let followed = FollowedIncarnation::new();
         let later = Instant::now() + TIMEOUT;
-        assert!(!followed.is_lost() && followed.is_lost_at(later));
-        followed.has_answered();
-        assert!(!followed.is_lost_at(later - Duration::from_millis(1)), "since the last answer");
-        followed.has_allowed(TIMEOUT);
-        assert!(!followed.is_lost_at(later + TIMEOUT / 2), "an idle host has not asked meanwhile");
+        assert!(!followed.has_timed_out() && followed.has_timed_out_at(later));
+        followed.record_answer();
+        assert!(!followed.has_timed_out_at(later - Duration::from_millis(1)), "since the last answer");
+        followed.record_idle_grant(TIMEOUT);
+        assert!(!followed.has_timed_out_at(later + TIMEOUT / 2), "an idle host has not asked meanwhile");
     }
 }

@@ -1,4 +1,6 @@
-//! A link that is up: one task reads, one writes, one accepts the gateway's streams.
+//! An established *link*: the QUIC connection from this agent to a node, its *gateway*. One task reads the control stream, one writes
+//! it, and one accepts the streams that the gateway opens. Most incoming messages go to the *shell*, the task that supervises the
+//! runners.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,7 +8,7 @@ use std::time::Duration;
 use quinn::{ConnectionError, Endpoint, RecvStream, SendStream, VarInt};
 use stratavore_proto::frame::{self, FrameReader};
 use stratavore_proto::v1;
-use stratavore_proto::v1::node_message::Message as Down;
+use stratavore_proto::v1::node_message::Message as FromNode;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -19,26 +21,27 @@ use crate::shell::Input;
 use crate::streams;
 use stratavore_certs::tls::Refusal;
 
-/// Frames waiting to be written. Reports are pulled when there is capacity, so more would only delay them.
+/// The most frames queued for writing. The shell builds a report only when the queue has capacity, so a longer queue would only make
+/// reports stale.
 const OUTBOX_MAX: usize = 8;
 
-/// Certificates in flight: one request at a time.
+/// The most certificate responses queued; the agent sends one request at a time.
 const CERTIFICATES_MAX: usize = 1;
 
-/// Queued trust bundle updates; each is complete, and they are rare.
-const TRUSTS_MAX: usize = 4;
+/// The most queued updates of the list of trusted nodes; they are rare.
+const TRUST_UPDATES_MAX: usize = 4;
 
 /// How long process exit waits for the connection to close.
 const GOODBYE_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Application codes of a close.
+/// The QUIC application error codes with which the agent closes a connection.
 const CLOSE_BYE: u32 = 0;
 const CLOSE_BAD_FRAME: u32 = 1;
 
 /// Why a link ended.
 #[derive(Debug)]
 pub(super) enum End {
-    /// The node says that this host's key was removed (P18).
+    /// The node says that this host's key was removed (rule P18 in docs/protocol.md).
     Revoked,
     Broken(String),
 }
@@ -52,9 +55,9 @@ pub(super) struct LiveLink {
     pub(super) outbox: mpsc::Sender<v1::AgentMessage>,
     pub(super) certificates: mpsc::Receiver<v1::CertificateResponse>,
     pub(super) trust: mpsc::Receiver<v1::TrustUpdate>,
-    /// Changes when the node has answered a renewal: the pause that it allows a host without runners, in ms.
+    /// Updated whenever the node answers a lease renewal. The value is how long a host without runners may pause its renewals, in ms.
     pub(super) granted: watch::Receiver<u32>,
-    /// A running node must answer each frame with a datagram.
+    /// What has been written to the node, for the [`LivenessProbe`].
     written: watch::Receiver<Written>,
     connection: quinn::Connection,
     endpoint: Endpoint,
@@ -62,8 +65,7 @@ pub(super) struct LiveLink {
 }
 
 impl LiveLink {
-    /// Tells the shell that the link is up, then starts the tasks; messages go to the shell under this link's
-    /// number and so can only come after that.
+    /// Tells the shell that the link is up, and only then starts the tasks, so that the shell gets no message of an unknown link.
     pub(super) async fn start(
         welcomed: Welcomed,
         inputs: mpsc::Sender<Input>,
@@ -72,13 +74,14 @@ impl LiveLink {
         let Welcomed { node, endpoint, connection, send, reader, welcome, serial, early } = welcomed;
         let (outbox, outgoing) = mpsc::channel(OUTBOX_MAX);
         let (certificate, certificates) = mpsc::channel(CERTIFICATES_MAX);
-        let (trusts, trust) = mpsc::channel(TRUSTS_MAX);
+        let (trust_updates, trust) = mpsc::channel(TRUST_UPDATES_MAX);
         let (grants, granted) = watch::channel(0);
         let (writes, written) = watch::channel(Written::default());
-        let _ended = inputs.send(Input::Up { serial, welcome, sender: outbox.clone() }).await;
+        let _ended = inputs.send(Input::LinkUp { serial, welcome, sender: outbox.clone() }).await;
         let mut tasks = JoinSet::new();
         tasks.spawn(write(send, outgoing, connection.clone(), writes));
-        let sinks = Sinks { serial, inputs, certificate, trusts, grants, connection: connection.clone() };
+        let sinks =
+            Sinks { serial, inputs, certificate, trust_updates, grants, connection: connection.clone() };
         tasks.spawn(sinks.read(reader, early));
         sessions.connected(connection.clone());
         tasks.spawn(streams::accept(connection.clone(), sessions));
@@ -121,7 +124,7 @@ impl LiveLink {
     pub(super) async fn close(self) {
         let endpoint = self.endpoint.clone();
         drop(self);
-        let _left = tokio::time::timeout(GOODBYE_TIMEOUT, endpoint.wait_idle()).await;
+        let _timed_out = tokio::time::timeout(GOODBYE_TIMEOUT, endpoint.wait_idle()).await;
     }
 }
 
@@ -165,16 +168,16 @@ struct Sinks {
     serial: u64,
     inputs: mpsc::Sender<Input>,
     certificate: mpsc::Sender<v1::CertificateResponse>,
-    trusts: mpsc::Sender<v1::TrustUpdate>,
+    trust_updates: mpsc::Sender<v1::TrustUpdate>,
     grants: watch::Sender<u32>,
     connection: quinn::Connection,
 }
 
 impl Sinks {
-    /// Handles the `early` messages, then reads until the link ends.
-    async fn read(self, mut reader: FrameReader<RecvStream>, early: Vec<Down>) {
+    /// Dispatches the `early` messages, which arrived while the link was being tested, then reads until the link ends.
+    async fn read(self, mut reader: FrameReader<RecvStream>, early: Vec<FromNode>) {
         for message in early {
-            if !self.take(message).await {
+            if !self.dispatch(message).await {
                 return;
             }
         }
@@ -195,7 +198,7 @@ impl Sinks {
             };
             match message {
                 Some(message) => {
-                    if !self.take(message).await {
+                    if !self.dispatch(message).await {
                         return;
                     }
                 }
@@ -206,22 +209,22 @@ impl Sinks {
         }
     }
 
-    /// False when the conversation is over.
-    async fn take(&self, message: Down) -> bool {
+    /// Passes one message to its receiver. Returns false when reading must stop.
+    async fn dispatch(&self, message: FromNode) -> bool {
         match message {
-            Down::Certificate(response) => {
+            FromNode::Certificate(response) => {
                 let _unasked = self.certificate.try_send(response);
                 true
             }
-            Down::Trust(update) => self.trusts.send(update).await.is_ok(),
-            // The end of this conversation: a new hello starts the next.
-            message @ Down::Refused(_) => {
+            FromNode::Trust(update) => self.trust_updates.send(update).await.is_ok(),
+            // A refusal ends this link; the agent must connect again.
+            message @ FromNode::Refused(_) => {
                 let _ended = self.inputs.send(Input::Message(self.serial, message)).await;
                 self.connection.close(VarInt::from_u32(CLOSE_BYE), b"refused");
                 false
             }
             message => {
-                if let Down::Grant(grant) = &message {
+                if let FromNode::Grant(grant) = &message {
                     self.grants.send_replace(grant.idle_renew_ms);
                 }
                 self.inputs.send(Input::Message(self.serial, message)).await.is_ok()

@@ -1,24 +1,25 @@
-//! Detects whether the node at the other end still runs: its QUIC stack acknowledges every write within milliseconds, with or without a
-//! leader. A node that does not is dead, frozen or cut off, and is detected long before QUIC's own idle timeout. An election does not
-//! count as unresponsiveness (P17).
+//! Detects whether the node at the other end of the agent's connection is still running. A running node's QUIC stack acknowledges every
+//! write within milliseconds, with or without a leader. A node that does not is dead, frozen or cut off, and this notices it long
+//! before QUIC's own idle timeout. A leader election does not count as unresponsiveness (rule P17 in docs/protocol.md).
 
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// No datagram at all for this long after a frame was written. QUIC retransmits lost packets several times within it, and a node that is
-/// merely busy acknowledges far sooner.
+/// The node counts as unresponsive when no datagram arrives for this long after a frame was written. QUIC retransmits lost packets
+/// several times within it, and a node that is merely busy acknowledges far sooner.
 const SILENCE: Duration = Duration::from_millis(1500);
 
-/// Between two looks.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// The interval between two checks.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What has been written to a node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Written {
     pub(super) frames: u64,
-    /// Datagrams received before the newest frame was written. Sampled at that time: a nearby node answers before the next check.
+    /// The number of datagrams received before the newest frame was written. The writer samples it, because a nearby node answers
+    /// before the next check.
     pub(super) received: u64,
 }
 
@@ -27,42 +28,42 @@ pub(super) struct Written {
 pub(super) struct LivenessProbe {
     connection: quinn::Connection,
     written: watch::Receiver<Written>,
-    wait: Wait,
+    timer: SilenceTimer,
 }
 
-/// The wait state: pure, so that time can be injected.
+/// Measures how long the node has been silent. It takes the time as an argument, for tests.
 #[derive(Debug, Default)]
-struct Wait {
+struct SilenceTimer {
     frames: u64,
-    /// Datagrams received when the oldest unanswered frame was written, and when that was.
+    /// The number of datagrams received when the oldest unacknowledged frame was written, and when a check first saw that frame.
     since: Option<(u64, Instant)>,
-    told: bool,
+    reported: bool,
 }
 
 impl LivenessProbe {
     pub(super) fn new(connection: quinn::Connection, written: watch::Receiver<Written>) -> Self {
-        Self { connection, written, wait: Wait::default() }
+        Self { connection, written, timer: SilenceTimer::default() }
     }
 
     /// Returns when the node has become unresponsive, once per outage. Cancel-safe.
-    pub(super) async fn lost(&mut self) {
+    pub(super) async fn unresponsive(&mut self) {
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
             let received = self.connection.stats().udp_rx.datagrams;
             let written = *self.written.borrow();
-            if self.wait.look(written, received, Instant::now()) {
+            if self.timer.check(written, received, Instant::now()) {
                 return;
             }
         }
     }
 }
 
-impl Wait {
-    /// True when the silence has lasted long enough, once.
-    fn look(&mut self, written: Written, received: u64, now: Instant) -> bool {
+impl SilenceTimer {
+    /// Returns true, once per outage, when the node has been silent for [`SILENCE`].
+    fn check(&mut self, written: Written, received: u64, now: Instant) -> bool {
         if self.since.is_some_and(|(before, _)| received != before) {
             self.since = None;
-            self.told = false;
+            self.reported = false;
         }
         if written.frames != self.frames {
             self.frames = written.frames;
@@ -71,7 +72,7 @@ impl Wait {
             }
         }
         let silent = self.since.is_some_and(|(_, since)| now.duration_since(since) >= SILENCE);
-        silent && !std::mem::replace(&mut self.told, true)
+        silent && !std::mem::replace(&mut self.reported, true)
     }
 }
 
@@ -80,24 +81,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn p17_only_what_draws_no_datagram_is_silent() {
+    fn p17_a_node_is_unresponsive_only_if_no_datagram_follows_a_write() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         let after = |frames, received| Written { frames, received };
-        let mut wait = Wait::default();
-        assert!(!wait.look(after(0, 0), 5, at(0)));
-        assert!(!wait.look(after(0, 0), 5, at(9_000)), "nothing was written, nothing is owed");
-        assert!(!wait.look(after(1, 5), 5, at(9_100)));
-        assert!(!wait.look(after(1, 5), 6, at(9_200)), "acknowledged, whatever the answer");
-        assert!(!wait.look(after(1, 5), 6, at(20_000)));
-        assert!(!wait.look(after(2, 6), 6, at(20_100)));
-        assert!(!wait.look(after(3, 6), 6, at(21_500)));
-        assert!(wait.look(after(3, 6), 6, at(21_600)));
-        assert!(!wait.look(after(4, 6), 6, at(29_000)), "told once");
-        assert!(!wait.look(after(4, 6), 7, at(29_100)), "it is back");
-        assert!(!wait.look(after(5, 7), 8, at(29_200)));
-        assert!(!wait.look(after(5, 7), 8, at(40_000)), "answered before the first look");
-        assert!(!wait.look(after(6, 8), 8, at(40_100)));
-        assert!(wait.look(after(6, 8), 8, at(41_700)));
+        let mut timer = SilenceTimer::default();
+        assert!(!timer.check(after(0, 0), 5, at(0)));
+        assert!(!timer.check(after(0, 0), 5, at(9_000)), "nothing was written, so no answer is expected");
+        assert!(!timer.check(after(1, 5), 5, at(9_100)));
+        assert!(!timer.check(after(1, 5), 6, at(9_200)), "acknowledged, whatever the answer");
+        assert!(!timer.check(after(1, 5), 6, at(20_000)));
+        assert!(!timer.check(after(2, 6), 6, at(20_100)));
+        assert!(!timer.check(after(3, 6), 6, at(21_500)));
+        assert!(timer.check(after(3, 6), 6, at(21_600)));
+        assert!(!timer.check(after(4, 6), 6, at(29_000)), "reported only once");
+        assert!(!timer.check(after(4, 6), 7, at(29_100)), "it is back");
+        assert!(!timer.check(after(5, 7), 8, at(29_200)));
+        assert!(!timer.check(after(5, 7), 8, at(40_000)), "answered before the first check");
+        assert!(!timer.check(after(6, 8), 8, at(40_100)));
+        assert!(timer.check(after(6, 8), 8, at(41_700)));
     }
 }

@@ -1,4 +1,9 @@
-//! Keeps one link to any node of the cluster: dials, follows, renews, moves. Runners do not depend on it.
+//! Keeps the *link*, the agent's one connection to a node of the cluster: dials, reconnects, fails over to another node, and renews the
+//! host's certificate. Runners keep running while the link is down.
+//!
+//! The agent opens each connection with a *hello* message, and the node accepts it with a *welcome*. The agent renews the host's lease
+//! periodically, and the leader answers each renewal with a *grant*. The cluster's *incarnation* is a number that each restore or
+//! forced recovery raises. A host *follows* one incarnation for as long as its nodes answer.
 
 mod backoff;
 mod certificate;
@@ -32,46 +37,49 @@ use followed::FollowedIncarnation;
 use live::{End, LiveLink};
 use liveness::LivenessProbe;
 
-/// How long to wait for a failover that was in progress when the link ended, before all nodes are dialled again: it may have left out
-/// the very node that is back.
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long to wait for a failover that was in progress when the link ended, before all nodes are dialled again. The failover may be
+/// skipping the previous node, which may be the only one that works.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// P30: the pause between two rounds over all nodes, plus one failed round. A restored cluster waits this long for hosts that it does
-/// not know, and so does any work that is pending in its backup.
+/// The longest time between two attempts of a disconnected agent to reach a node: the longest backoff plus one failed handshake. A
+/// restored cluster waits longer than this for hosts that it does not know before it starts pending runners (rule P30 in
+/// docs/protocol.md).
+// RENAME: REDIAL_INTERVAL_MAX
 pub const SILENT_MAX: Duration = backoff::WAIT_MAX.saturating_add(dial::HANDSHAKE_TIMEOUT);
 
-/// What the link needs.
+/// The arguments of [`Link::new`].
 #[derive(Debug)]
 pub(crate) struct LinkParts {
     pub(crate) dir: DataDir,
     pub(crate) credentials: Arc<Credentials>,
     pub(crate) trust: Trust,
+    /// Whether to use UDP generic segmentation offload.
     pub(crate) gso: bool,
     pub(crate) inputs: mpsc::Sender<Input>,
     pub(crate) sessions: Arc<Sessions>,
     /// Requests to find another link while the current one stays up.
-    pub(crate) move_on: mpsc::Receiver<Move>,
+    pub(crate) failover_requests: mpsc::Receiver<Move>,
 }
 
-/// Owner of the connection.
+/// The task that owns the connection.
 #[derive(Debug)]
 pub(crate) struct Link {
     parts: LinkParts,
     backoff: Backoff,
     current: Option<LiveLink>,
     /// The failover to another node, if one is in progress.
-    search: Option<Failover>,
+    failover: Option<Failover>,
     /// The node of the link that was lost last.
     avoid: Option<u64>,
     followed: FollowedIncarnation,
 }
 
-/// What happened on a link that is up.
-enum News {
+/// An event on an established link.
+enum LinkUpdate {
     Ended(End),
     Move(Move),
     Found(Option<Result<Box<Welcomed>, Revoked>>),
-    /// With the pause that the grant allows.
+    /// A grant arrived. It allows a host without runners to pause its renewals for this long.
     Granted(Duration),
     CertificateDue,
     Certificate(v1::CertificateResponse),
@@ -84,26 +92,26 @@ impl Link {
             parts,
             backoff: Backoff::default(),
             current: None,
-            search: None,
+            failover: None,
             avoid: None,
             followed: FollowedIncarnation::new(),
         }
     }
 
-    /// Runs until `leave`, or until the cluster has removed this host.
-    pub(crate) async fn run(mut self, leave: CancellationToken) {
+    /// Runs until `exit` is cancelled, or until the cluster has removed this host.
+    pub(crate) async fn run(mut self, exit: CancellationToken) {
         tokio::select! {
-            () = leave.cancelled() => {}
-            () = self.follow() => {}
+            () = exit.cancelled() => {}
+            () = self.stay_connected() => {}
         }
         if let Some(link) = self.current.take() {
             link.close().await;
         }
     }
 
-    async fn follow(&mut self) {
+    async fn stay_connected(&mut self) {
         loop {
-            let step = if self.current.is_some() { self.keep().await } else { self.establish().await };
+            let step = if self.current.is_some() { self.serve_link().await } else { self.establish().await };
             if matches!(step, Err(Revoked)) {
                 error!("this host's key was removed from the cluster; every runner is stopped");
                 let _ended = self.parts.inputs.send(Input::Revoked).await;
@@ -112,12 +120,13 @@ impl Link {
         }
     }
 
-    /// Uses the link that a failover has already found, else tries one round over all nodes, then pauses.
+    /// Makes one attempt to connect: waits for the failover in progress if there is one, and otherwise dials all nodes and backs off if
+    /// none accepts.
     async fn establish(&mut self) -> Result<(), Revoked> {
-        let found = match &mut self.search {
-            Some(search) => {
-                let found = tokio::time::timeout(SEARCH_TIMEOUT, search.found()).await;
-                // Only a round over all nodes decides whether this host was removed.
+        let found = match &mut self.failover {
+            Some(failover) => {
+                let found = tokio::time::timeout(FAILOVER_TIMEOUT, failover.found()).await;
+                // A `Revoked` result is ignored here: only dialling all nodes can show that this host was removed.
                 found.ok().flatten().and_then(Result::ok)
             }
             None => {
@@ -127,13 +136,13 @@ impl Link {
                     );
                 }
                 let order = choose::order(&self.parts.trust.nodes, self.avoid);
-                self.dialer().round(order, &AtomicBool::new(false)).await?.map(Box::new)
+                self.dialer().dial_round(order, &AtomicBool::new(false)).await?.map(Box::new)
             }
         };
-        let searched = self.search.take().is_some();
+        let had_failover = self.failover.take().is_some();
         match found {
-            Some(welcomed) => self.follow_to(*welcomed).await,
-            None if searched => {}
+            Some(welcomed) => self.switch_to(*welcomed).await,
+            None if had_failover => {}
             None => tokio::time::sleep(self.backoff.next()).await,
         }
         Ok(())
@@ -150,31 +159,32 @@ impl Link {
         }
     }
 
-    /// Stays with the link until it ends, or until another has taken its place.
-    async fn keep(&mut self) -> Result<(), Revoked> {
+    /// Handles the events of the current link until it ends or is replaced.
+    async fn serve_link(&mut self) -> Result<(), Revoked> {
         let mut certificate = tokio::time::interval(certificate::CHECK_PERIOD);
         let Some(mut liveness) = self.current.as_ref().map(LiveLink::liveness) else { return Ok(()) };
         loop {
-            match self.news(&mut liveness, &mut certificate).await {
-                News::Ended(end) => return self.on_end(end).await,
-                News::Move(asked) => self.look_for_another(&asked),
-                News::Granted(pause) => {
-                    self.followed.has_allowed(pause);
+            match self.next_update(&mut liveness, &mut certificate).await {
+                LinkUpdate::Ended(end) => return self.on_end(end).await,
+                LinkUpdate::Move(requested) => self.start_failover(&requested),
+                LinkUpdate::Granted(pause) => {
+                    self.followed.record_idle_grant(pause);
                     self.parts.sessions.set_idle(!pause.is_zero());
-                    if self.search.as_ref().is_some_and(Failover::is_obsolete) {
+                    if self.failover.as_ref().is_some_and(Failover::is_obsolete) {
                         info!("the present node answers again; the link stays");
-                        self.search = None;
+                        self.failover = None;
                     }
                 }
-                News::Found(found) => {
-                    self.search = None;
+                LinkUpdate::Found(found) => {
+                    self.failover = None;
                     match found {
                         Some(Ok(welcomed)) => {
-                            self.follow_to(*welcomed).await;
+                            self.switch_to(*welcomed).await;
                             return Ok(());
                         }
-                        // The current node would have ended the link; another incarnation has no authority here (P1).
-                        Some(Err(Revoked)) if !self.followed.is_lost() => {
+                        // If this host had been removed, the current node would have closed the link. The other node is of another
+                        // incarnation, which has no authority over this host (rule P1).
+                        Some(Err(Revoked)) if !self.followed.has_timed_out() => {
                             warn!(
                                 "another node says that this host was removed; the present one still answers it"
                             );
@@ -183,85 +193,90 @@ impl Link {
                         None => {}
                     }
                 }
-                News::CertificateDue => {
+                LinkUpdate::CertificateDue => {
                     if let Some((link, request)) =
                         self.current.as_ref().zip(certificate::request_if_due(&self.parts.credentials))
                     {
                         let _full = link.outbox.try_send(request);
                     }
                 }
-                News::Certificate(response) => self.on_certificate(&response),
-                News::Trust(update) => {
-                    self.remember(self.parts.trust.updated(&update.nodes, &update.trusted));
+                LinkUpdate::Certificate(response) => self.on_certificate(&response),
+                LinkUpdate::Trust(update) => {
+                    self.store_trust(self.parts.trust.updated(&update.nodes, &update.trusted));
                 }
             }
         }
     }
 
-    async fn news(&mut self, liveness: &mut LivenessProbe, certificate: &mut tokio::time::Interval) -> News {
-        let Self { current, search, parts, .. } = self;
+    async fn next_update(
+        &mut self,
+        liveness: &mut LivenessProbe,
+        certificate: &mut tokio::time::Interval,
+    ) -> LinkUpdate {
+        let Self { current, failover, parts, .. } = self;
         let Some(link) = current else { return std::future::pending().await };
         let found = async {
-            match search {
-                Some(search) => search.found().await,
+            match failover {
+                Some(failover) => failover.found().await,
                 None => std::future::pending().await,
             }
         };
         tokio::select! {
-            end = link.ended() => News::Ended(end),
-            Some(asked) = parts.move_on.recv() => News::Move(asked),
-            () = liveness.lost() => {
-                News::Move(Move { reason: "the node does not respond".into(), kind: MoveKind::Silent })
+            end = link.ended() => LinkUpdate::Ended(end),
+            Some(requested) = parts.failover_requests.recv() => LinkUpdate::Move(requested),
+            () = liveness.unresponsive() => {
+                LinkUpdate::Move(Move { reason: "the node does not respond".into(), kind: MoveKind::Silent })
             }
-            found = found => News::Found(found),
-            Ok(()) = link.granted.changed() => News::Granted(Duration::from_millis((*link.granted.borrow()).into())),
-            _ = certificate.tick() => News::CertificateDue,
-            Some(response) = link.certificates.recv() => News::Certificate(response),
-            Some(update) = link.trust.recv() => News::Trust(update),
+            found = found => LinkUpdate::Found(found),
+            Ok(()) = link.granted.changed() => LinkUpdate::Granted(Duration::from_millis((*link.granted.borrow()).into())),
+            _ = certificate.tick() => LinkUpdate::CertificateDue,
+            Some(response) = link.certificates.recv() => LinkUpdate::Certificate(response),
+            Some(update) = link.trust.recv() => LinkUpdate::Trust(update),
         }
     }
 
-    /// P17: the current link stays up until the other one has answered.
-    fn look_for_another(&mut self, asked: &Move) {
-        let Some(present) = self.current.as_ref().map(|link| link.node) else { return };
-        // A merely advised failover skips the current node; when that link becomes unresponsive, the node may be reachable again.
-        if self.search.as_ref().is_some_and(|search| !search.is_superseded_by(asked.kind)) {
+    /// Starts a failover. The current link stays up until another node has answered (rule P17).
+    fn start_failover(&mut self, requested: &Move) {
+        let Some(current_node) = self.current.as_ref().map(|link| link.node) else { return };
+        // A failover in progress continues, unless it skips the current node and the link has now become unresponsive: then a new
+        // connection to that same node may help.
+        if self.failover.as_ref().is_some_and(|failover| !failover.is_superseded_by(requested.kind)) {
             return;
         }
-        info!(reason = asked.reason, "another link is tried; the present one stays until that answers");
-        let greeted = self.search.take().is_some_and(|search| search.has_greeted());
-        self.search = Some(Failover::start(self.dialer(), present, asked.kind, greeted));
+        info!(reason = requested.reason, "another link is tried; the present one stays until that answers");
+        let hello_sent = self.failover.take().is_some_and(|failover| failover.has_sent_hello());
+        self.failover = Some(Failover::start(self.dialer(), current_node, requested.kind, hello_sent));
     }
 
-    async fn follow_to(&mut self, welcomed: Welcomed) {
-        self.followed.has_answered();
-        self.remember(self.parts.trust.welcomed(&welcomed.welcome));
-        let (dir, present) = (&self.parts.dir, &self.parts.credentials);
-        if let Some(trusting) = certificate::follow_ca(dir, present, &welcomed.welcome.trust_ca_der) {
+    async fn switch_to(&mut self, welcomed: Welcomed) {
+        self.followed.record_answer();
+        self.store_trust(self.parts.trust.welcomed(&welcomed.welcome));
+        let (dir, credentials) = (&self.parts.dir, &self.parts.credentials);
+        if let Some(trusting) = certificate::follow_ca(dir, credentials, &welcomed.welcome.trust_ca_der) {
             self.parts.credentials = Arc::new(trusting);
         }
         let sessions = Arc::clone(&self.parts.sessions);
-        // The previous link is closed when it is dropped: the shell knows of the new one by then.
+        // This drops and closes the previous link, after `start` has announced the new one.
         self.current = Some(LiveLink::start(welcomed, self.parts.inputs.clone(), sessions).await);
     }
 
     async fn on_end(&mut self, end: End) -> Result<(), Revoked> {
         let Some(link) = self.current.take() else { return Ok(()) };
-        let _ended = self.parts.inputs.send(Input::Down(link.id)).await;
+        let _ended = self.parts.inputs.send(Input::LinkDown(link.id)).await;
         self.avoid = Some(link.node);
         if link.since.elapsed() >= STABLE_AFTER {
             self.backoff.reset();
         }
         let End::Broken(reason) = end else { return Err(Revoked) };
         warn!(node = link.node, reason, "the link is lost; runners go on");
-        if self.search.is_none() {
-            // Not immediately, even when another node is available: a node that closes many links closes them together.
+        if self.failover.is_none() {
+            // Back off even if another node is available: a node that closes many links closes them all at once.
             tokio::time::sleep(self.backoff.next()).await;
         }
         Ok(())
     }
 
-    fn remember(&mut self, trust: Trust) {
+    fn store_trust(&mut self, trust: Trust) {
         if trust != self.parts.trust {
             if let Err(error) = trust.save(&self.parts.dir) {
                 warn!(

@@ -1,5 +1,8 @@
-//! Reads an epoch's state from its directory, and repairs the record where a shim died without writing one. Nothing that is running is
-//! ended here: only a stop request does that (see [`Launcher::end`]).
+//! *Adopts* a runner: finds out its state from its directory, and connects to its shim if that is running. A *shim* is the process that
+//! owns one runner's terminal and outlives the agent. Each directory belongs to one *epoch*, one start of a runner.
+//!
+//! If a shim died without writing an exit record, this module kills the remaining processes and writes the record. It never ends a
+//! runner whose shim is alive: only a stop request does that (see [`Launcher::signal_shim`]).
 
 use std::fs::{self, File};
 use std::io;
@@ -13,12 +16,12 @@ use stratavore_settings::chain;
 use super::client::{Client, ClientError};
 use super::dead_shim::DeadShim;
 use super::launch::Launcher;
-use super::sweep::{self, lives, signal_exactly, sweep};
+use super::sweep::{self, is_alive, signal_process, sweep};
 use super::{home, unresponsive};
 use crate::epoch::RunnerKey;
 use crate::lock;
 use crate::shim::deadline;
-use crate::shim::exit::{self, Reserved};
+use crate::shim::exit::{self, ExitFile};
 use crate::shim::identity::{Identity, lock_path};
 use crate::shim::log::{
     self,
@@ -26,26 +29,27 @@ use crate::shim::log::{
 };
 use crate::shim::wire::Record;
 
-/// Attempts before a shim counts as unresponsive: its sockets may be a moment late.
+/// The connection attempts before a shim counts as unresponsive. A starting shim may not be listening yet.
 const CONNECT_TRIES: u32 = 3;
 
-/// Between the tries.
+/// The pause between two connection attempts.
 const CONNECT_PAUSE: Duration = Duration::from_millis(700);
 
-/// Polls for the exit of a shim that has released its lock: two seconds.
-const DYING_LOOKS_MAX: u32 = 100;
+/// How often to poll for the exit of a shim that has released its lock: two seconds in total.
+const EXIT_POLLS_MAX: u32 = 100;
 
 /// The state found in a directory.
 #[derive(Debug)]
 pub enum Adoption {
     Live(Client),
-    /// The runner is running, but its shim is currently unreachable: holds what is known about it anyway.
+    /// The runner is running, but its shim is unreachable. The observation is built from the files in the directory.
+    // RENAME: Unresponsive
     Silent {
         observation: v1::Observation,
         cause: String,
     },
     Exited(v1::Observation),
-    /// The shim died before it could record the end; what it left has been killed, and the record written now.
+    /// The shim died before it could record the end. Its remaining processes have been killed, and the record has been written.
     ShimLost(v1::Observation),
     /// Nothing ever ran here.
     Empty,
@@ -56,9 +60,10 @@ pub enum Adoption {
 pub enum AdoptError {
     #[error("the runner's directory cannot be read")]
     Io(#[from] io::Error),
-    #[error("the shim is starting or ending; look again")]
+    #[error("the shim is just starting or exiting; try again")]
+    // RENAME: InTransition
     Between,
-    /// Nothing is touched: the running processes belong to the agent that is running.
+    /// The data directory is a copy, and the shim belongs to the agent of the original. Nothing is changed.
     #[error(
         "the shim of this epoch (pid {pid}) belongs to another agent that runs: this directory is a copy"
     )]
@@ -69,7 +74,7 @@ impl Launcher {
     /// Reads the actual state from a directory.
     ///
     /// # Errors
-    /// When it cannot be read, or its shim is between its lock and its first line.
+    /// When the directory cannot be read, its shim is just starting or exiting, or the shim belongs to another agent.
     pub async fn adopt(&self, dir: &Path) -> Result<Adoption, AdoptError> {
         let mut cause = String::new();
         for attempt in 0..CONNECT_TRIES {
@@ -77,22 +82,22 @@ impl Launcher {
                 tokio::time::sleep(CONNECT_PAUSE).await;
             }
             let lock = lock::take(&lock_path(dir))?;
-            let Some(home) = self.home(dir, lock.is_some()).await? else {
+            let Some(home) = self.shim_dir(dir, lock.is_some()).await? else {
                 return self.without_shim(dir, lock).await;
             };
-            // The lock's holder may still be starting.
+            // If this call took the lock, it releases it: a shim may still be starting.
             drop(lock);
             let Some(identity) = Identity::read(dir)? else { continue };
             match Client::connect(identity.socket_paths(&home)).await {
                 Ok(client) => {
                     if !home::is_same(&home, dir) {
-                        home::follow(dir, &home)?;
+                        home::link_log(dir, &home)?;
                     }
                     return Ok(Adoption::Live(client));
                 }
                 Err(error) => {
                     cause = chain(&error);
-                    // The shim had the full request timeout; the host does not wait longer for it.
+                    // The shim has already had the full request timeout; more attempts would only delay the agent.
                     if matches!(error, ClientError::Mute) {
                         break;
                     }
@@ -101,27 +106,28 @@ impl Launcher {
         }
         let Some(identity) = Identity::read(dir)? else { return Err(AdoptError::Between) };
         if let Some(record) = exit::read(dir)? {
-            // The shim is only waiting to be dismissed.
-            signal_exactly(identity.pid, identity.start_ticks, Signal::KILL);
+            // The runner has ended and its record is on disk, so the unreachable shim has nothing left to do.
+            signal_process(identity.pid, identity.start_ticks, Signal::KILL);
             return Ok(record.observation.map_or(Adoption::Empty, Adoption::Exited));
         }
         Ok(Adoption::Silent { observation: unresponsive::observation(&identity), cause })
     }
 
-    /// Where the running shim of `dir` keeps its files; `None` when there is none. `free`: `dir` is not locked.
-    async fn home(&self, dir: &Path, free: bool) -> Result<Option<PathBuf>, AdoptError> {
-        if !free {
+    /// The directory in which the running shim of `dir` writes its files; `None` when no shim runs. That is another directory if the
+    /// data directory was moved or replaced. `unlocked` says that no process holds the lock in `dir`.
+    async fn shim_dir(&self, dir: &Path, unlocked: bool) -> Result<Option<PathBuf>, AdoptError> {
+        if !unlocked {
             return Ok(Some(dir.to_owned()));
         }
         let Some(identity) = Identity::read(dir)?.filter(|identity| identity.boot_id == self.boot_id())
         else {
             return Ok(None);
         };
-        for _ in 0..DYING_LOOKS_MAX {
-            if !lives(identity.pid, identity.start_ticks) {
+        for _ in 0..EXIT_POLLS_MAX {
+            if !is_alive(identity.pid, identity.start_ticks) {
                 return Ok(None);
             }
-            if let Some(home) = home::of(identity.pid) {
+            if let Some(home) = home::of_shim(identity.pid) {
                 let ours = home::is_same(&home, dir) || !home::is_supervised(&home);
                 return if ours { Ok(Some(home)) } else { Err(AdoptError::Copied { pid: identity.pid }) };
             }
@@ -131,23 +137,23 @@ impl Launcher {
         Err(AdoptError::Between)
     }
 
-    /// No shim is running: returns the record, or what is known without one. `lock` keeps a new shim out meanwhile.
+    /// Reads a directory whose shim is not running. `lock` keeps a new shim out meanwhile.
     async fn without_shim(&self, dir: &Path, lock: Option<File>) -> Result<Adoption, AdoptError> {
         let record = match exit::read(dir)? {
-            None => home::bring(dir, None)?,
+            None => home::import_files(dir, None)?,
             record => record,
         };
         if let Some(record) = record {
             return Ok(record.observation.map_or(Adoption::Empty, Adoption::Exited));
         }
         let Some(identity) = Identity::read(dir)? else { return Ok(Adoption::Empty) };
-        let observation = self.lost(dir, &identity).await?;
+        let observation = self.record_dead_shim(dir, &identity).await?;
         drop(lock);
         Ok(Adoption::ShimLost(observation))
     }
 
-    /// Ends what may be left of an epoch whose shim is dead, and writes its record.
-    async fn lost(&self, dir: &Path, identity: &Identity) -> io::Result<v1::Observation> {
+    /// Kills the remaining processes of an epoch whose shim is dead, and writes its exit record.
+    async fn record_dead_shim(&self, dir: &Path, identity: &Identity) -> io::Result<v1::Observation> {
         let rebooted = identity.boot_id != self.boot_id();
         let leftovers = if rebooted { Vec::new() } else { sweep(identity).await };
         let log = LogWriter::open(&log::dir(dir), Limits::default());
@@ -155,7 +161,7 @@ impl Launcher {
             log.end_of_output();
             log.end()
         });
-        let gone = DeadShim {
+        let dead_shim = DeadShim {
             rebooted,
             deadline_passed: deadline::has_passed(dir),
             leftovers,
@@ -163,9 +169,9 @@ impl Launcher {
             started_at_unix_ms: identity.started_at_unix_ms,
         };
         let epoch = v1::Epoch { incarnation: identity.incarnation, index: identity.index };
-        let observation = gone.observation(&identity.runner, epoch, log_end, now_unix_ms());
+        let observation = dead_shim.observation(&identity.runner, epoch, log_end, now_unix_ms());
         match persist(dir, &observation) {
-            // Nothing can be recorded any more, and the runner has ended all the same.
+            // A read-only file system is tolerated: the end is reported even though it cannot be stored.
             Err(error) if error.kind() != io::ErrorKind::ReadOnlyFilesystem => return Err(error),
             Ok(()) | Err(_) => {}
         }
@@ -173,39 +179,41 @@ impl Launcher {
         Ok(observation)
     }
 
-    /// The end of an epoch that ran here but is unknown to the data directory, as after restoring a backup: its remaining processes are
-    /// ended first.
+    /// Records the end of an epoch that ran here but is missing from the data directory, as after restoring a backup. Its remaining
+    /// processes are killed first.
     ///
     /// # Errors
     /// File system errors.
+    // RENAME: record_unknown_end
     pub async fn lose(&self, dir: &Path, key: &RunnerKey) -> io::Result<v1::Observation> {
         fs::create_dir_all(dir)?;
-        self.lost(dir, &Identity::unknown(key, self.boot_id())).await
+        self.record_dead_shim(dir, &Identity::unknown(key, self.boot_id())).await
     }
 }
 
-/// Keeps the end of a runner in `dir` when its shim recorded it elsewhere: see [`home`].
+/// Makes sure that `dir` has the exit record of an ended runner. Its shim may have written the record elsewhere: see [`home`].
 ///
 /// # Errors
 /// File system errors.
+// RENAME: store_exit_record
 pub fn settle(dir: &Path, ended: &v1::Observation) -> io::Result<()> {
-    let told = Record { observation: Some(ended.clone()), ..Default::default() };
-    let here = home::bring(dir, Some(&told))?.is_some() || exit::read(dir)?.is_some();
-    if here { Ok(()) } else { persist(dir, ended) }
+    let record = Record { observation: Some(ended.clone()), ..Default::default() };
+    let is_stored = home::import_files(dir, Some(&record))?.is_some() || exit::read(dir)?.is_some();
+    if is_stored { Ok(()) } else { persist(dir, ended) }
 }
 
 fn persist(dir: &Path, observation: &v1::Observation) -> io::Result<()> {
     let record = Record { observation: Some(observation.clone()), ..Default::default() };
-    let reserved = Reserved::create(dir)?;
-    reserved.write(&record)?;
-    reserved.sync()
+    let exit_file = ExitFile::create(dir)?;
+    exit_file.write(&record)?;
+    exit_file.sync()
 }
 
-/// Removes an ended directory, logs included.
+/// Removes a directory with all its contents. A missing directory is no error.
 ///
 /// # Errors
 /// File system errors.
-pub fn forget(dir: &Path) -> io::Result<()> {
+pub fn remove_dir(dir: &Path) -> io::Result<()> {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,

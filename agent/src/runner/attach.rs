@@ -1,11 +1,13 @@
-//! One viewer's connection to a shim, as the API's messages.
+//! Relays one *viewer*, a client that is attached to a runner's terminal: translates between the API's attach messages and the frames
+//! on the shim's socket. A *shim* is the process that owns one runner's terminal and outlives the agent. Of several viewers only one,
+//! the *driver*, may type.
 
 use std::path::Path;
 
 use bytes::Bytes;
 use stratavore_proto::v1;
-use stratavore_proto::v1::attach_request::Message as Ask;
-use stratavore_proto::v1::attach_response::Message as Tell;
+use stratavore_proto::v1::attach_request::Message as Request;
+use stratavore_proto::v1::attach_response::Message as Response;
 use tokio::io::AsyncWriteExt;
 use tokio::net::unix::OwnedWriteHalf;
 use tokio::sync::mpsc;
@@ -13,22 +15,25 @@ use tokio::sync::mpsc;
 use super::client::{ClientError, Connection, decode, refusal};
 use crate::shim::wire::{self, kind};
 
-/// Responses in flight to a viewer: with 64 KiB each this bounds a slow one at 512 KiB here. Then the shim's own bound applies.
+/// The most responses queued for a viewer. At 64 KiB each, a slow viewer costs at most 512 KiB here; beyond that the shim's own queue
+/// fills.
 const RESPONSES_MAX: usize = 8;
 
-/// Requests in flight to the shim; even a fast typist is slow.
+/// The most requests queued for the shim; people type far slower than the shim reads.
 const REQUESTS_MAX: usize = 64;
 
-/// Snapshots above this are sent as several messages, since a frame between agent and gateway ends at 1 MiB.
+/// A snapshot (a redraw of the whole screen) above this size is split into several messages, since a frame between agent and node holds
+/// at most 1 MiB.
 const SNAPSHOT_BYTES_MAX: usize = 512 * 1024;
 
-/// Read from the shim at once: two frames of a flood.
+/// The size of one read from the shim: two full output frames.
 const READ_BYTES: usize = 2 * wire::CHUNK_BYTES_MAX;
 
-/// With less free buffer space than this, a read is not worth the call.
+/// The buffer is grown before a read when it has less free space than this.
 const READ_BYTES_MIN: usize = 4 * 1024;
 
-/// An open viewer. The first response is `ready`; the last one `exit`. Dropping either half closes it.
+/// The channels of an attached viewer. The first response is `ready`, and the last one is `exit`. Dropping either channel detaches the
+/// viewer.
 #[derive(Debug)]
 pub struct Attachment {
     pub requests: mpsc::Sender<v1::AttachRequest>,
@@ -40,12 +45,12 @@ pub(super) async fn open(
     open: v1::AttachOpen,
     viewer: &str,
 ) -> Result<Attachment, ClientError> {
-    let (mut connection, _) = Connection::open(socket).await.map_err(gone)?;
+    let (mut connection, _) = Connection::open(socket).await.map_err(io_error_as_gone)?;
     let attach = wire::Attach { open: Some(open), viewer: viewer.to_owned() };
     connection.send(&wire::frame(kind::ATTACH, &attach)).await?;
     let (frame_kind, body) = connection.receive().await?;
     let ready = match frame_kind {
-        kind::READY => Tell::Ready(decode(&body)?),
+        kind::READY => Response::Ready(decode(&body)?),
         kind::REFUSED => return Err(refusal(&body)?),
         other => return Err(ClientError::Protocol(format!("frame {other} instead of ready"))),
     };
@@ -56,7 +61,7 @@ pub(super) async fn open(
 }
 
 /// A missing socket means that the shim has exited.
-fn gone(error: ClientError) -> ClientError {
+fn io_error_as_gone(error: ClientError) -> ClientError {
     match error {
         ClientError::Io(_) => ClientError::Gone,
         other => other,
@@ -66,47 +71,47 @@ fn gone(error: ClientError) -> ClientError {
 /// Runs both directions until one of them ends.
 async fn relay(
     connection: Connection,
-    ready: Tell,
+    ready: Response,
     incoming: mpsc::Receiver<v1::AttachRequest>,
     outgoing: mpsc::Sender<v1::AttachResponse>,
 ) {
     let Connection { reader, writer, buffer } = connection;
-    let mut down = Reading { reader, buffer, outgoing: outgoing.clone() };
+    let mut output = OutputRelay { reader, buffer, outgoing: outgoing.clone() };
     tokio::select! {
-        _ended = down.run(ready) => {}
-        _closed = write(writer, incoming) => {}
+        _ended = output.run(ready) => {}
+        _closed = relay_input(writer, incoming) => {}
         () = outgoing.closed() => {}
     }
 }
 
 /// Forwards the shim's output to the viewer.
-struct Reading {
+struct OutputRelay {
     reader: tokio::net::unix::OwnedReadHalf,
     buffer: bytes::BytesMut,
     outgoing: mpsc::Sender<v1::AttachResponse>,
 }
 
-impl Reading {
-    async fn run(&mut self, ready: Tell) -> Result<(), ClientError> {
-        self.tell(ready).await?;
+impl OutputRelay {
+    async fn run(&mut self, ready: Response) -> Result<(), ClientError> {
+        self.send(ready).await?;
         loop {
-            while let Some((frame_kind, body)) = super::client::take(&mut self.buffer)? {
+            while let Some((frame_kind, body)) = super::client::take_frame(&mut self.buffer)? {
                 match frame_kind {
                     kind::OUTPUT => self.output(body.freeze()).await?,
                     kind::SNAPSHOT => self.snapshot(decode(&body)?).await?,
-                    kind::DRIVER => self.tell(Tell::Driver(decode(&body)?)).await?,
-                    kind::TAKEN => self.tell(Tell::Taken(decode(&body)?)).await?,
-                    kind::QUERY => self.tell(Tell::Query(decode(&body)?)).await?,
+                    kind::DRIVER => self.send(Response::Driver(decode(&body)?)).await?,
+                    kind::TAKEN => self.send(Response::Taken(decode(&body)?)).await?,
+                    kind::QUERY => self.send(Response::Query(decode(&body)?)).await?,
                     kind::EXIT => {
                         let record: wire::Record = decode(&body)?;
                         let exit = record.observation.and_then(|observation| observation.exit);
-                        return self.tell(Tell::Exit(v1::AttachExit { exit })).await;
+                        return self.send(Response::Exit(v1::AttachExit { exit })).await;
                     }
                     // Newer shims may send more kinds of frames.
                     _ => {}
                 }
             }
-            // Space for a whole frame of output: a buffer that has to grow midway is copied.
+            // Reserve space for a whole output frame, because growing the buffer in the middle of a frame copies it.
             if self.buffer.capacity() - self.buffer.len() < READ_BYTES_MIN {
                 self.buffer.reserve(READ_BYTES);
             }
@@ -119,48 +124,52 @@ impl Reading {
             return Err(ClientError::Protocol("an output frame without a header".into()));
         };
         let (data, stderr) = (body.slice_ref(data), stream == wire::Stream::Err);
-        self.tell(Tell::Output(v1::AttachOutput { data, offset, stderr })).await
+        self.send(Response::Output(v1::AttachOutput { data, offset, stderr })).await
     }
 
     async fn snapshot(&self, mut snapshot: v1::AttachSnapshot) -> Result<(), ClientError> {
         while snapshot.data.len() > SNAPSHOT_BYTES_MAX {
             let data = snapshot.data.split_to(SNAPSHOT_BYTES_MAX);
             let scrollback = std::mem::take(&mut snapshot.scrollback);
-            self.tell(Tell::Snapshot(v1::AttachSnapshot { data, scrollback, ..snapshot })).await?;
+            self.send(Response::Snapshot(v1::AttachSnapshot { data, scrollback, ..snapshot })).await?;
         }
-        self.tell(Tell::Snapshot(snapshot)).await
+        self.send(Response::Snapshot(snapshot)).await
     }
 
-    async fn tell(&self, message: Tell) -> Result<(), ClientError> {
+    async fn send(&self, message: Response) -> Result<(), ClientError> {
         let response = v1::AttachResponse { message: Some(message) };
         self.outgoing.send(response).await.map_err(|_| ClientError::Gone)
     }
 }
 
 /// Forwards the viewer's input to the shim.
-async fn write(
+async fn relay_input(
     mut writer: OwnedWriteHalf,
     mut incoming: mpsc::Receiver<v1::AttachRequest>,
 ) -> Result<(), ClientError> {
     while let Some(request) = incoming.recv().await {
         match request.message {
-            Some(Ask::Input(data)) => {
+            Some(Request::Input(data)) => {
                 for piece in data.chunks(wire::CHUNK_BYTES_MAX) {
                     writer.write_all(&wire::raw_frame(kind::INPUT, piece)).await?;
                 }
             }
-            Some(Ask::Typed(v1::AttachTyped { mut offset, data })) => {
+            Some(Request::Typed(v1::AttachTyped { mut offset, data })) => {
                 for piece in data.chunks(wire::CHUNK_BYTES_MAX) {
                     writer.write_all(&wire::typed_frame(offset, piece)).await?;
                     offset += piece.len() as u64;
                 }
             }
-            Some(Ask::Resize(size)) => writer.write_all(&wire::frame(kind::RESIZE, &size)).await?,
-            Some(Ask::Answered(id)) => writer.write_all(&wire::frame(kind::ANSWERED, &id)).await?,
-            Some(Ask::CloseInput(true)) => writer.write_all(&wire::raw_frame(kind::CLOSE_INPUT, &[])).await?,
-            Some(Ask::TakeDriver(true)) => writer.write_all(&wire::raw_frame(kind::TAKE_DRIVER, &[])).await?,
-            // `open` again, or nothing: the viewer is open already.
-            Some(Ask::Open(_) | Ask::CloseInput(false) | Ask::TakeDriver(false)) | None => {}
+            Some(Request::Resize(size)) => writer.write_all(&wire::frame(kind::RESIZE, &size)).await?,
+            Some(Request::Answered(id)) => writer.write_all(&wire::frame(kind::ANSWERED, &id)).await?,
+            Some(Request::CloseInput(true)) => {
+                writer.write_all(&wire::raw_frame(kind::CLOSE_INPUT, &[])).await?
+            }
+            Some(Request::TakeDriver(true)) => {
+                writer.write_all(&wire::raw_frame(kind::TAKE_DRIVER, &[])).await?
+            }
+            // The viewer is attached already, so a second `open` is ignored, as are messages that ask for nothing.
+            Some(Request::Open(_) | Request::CloseInput(false) | Request::TakeDriver(false)) | None => {}
         }
     }
     Ok(())

@@ -1,4 +1,7 @@
-//! The control connection to one shim.
+//! The agent's control connection to one shim. A *shim* is the process that owns one runner's terminal and outlives the agent.
+//!
+//! A *viewer* is a client that is attached to that terminal, and the *driver* is the one viewer that may type. The shim's *lease* holds
+//! the deadline at which it kills the runner unless the agent sends a later one.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,10 +17,10 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::attach::{self, Attachment};
-use crate::shim::listeners::short;
+use crate::shim::listeners::short_socket_path;
 use crate::shim::wire::{self, PROTOCOL_MAX, PROTOCOL_MIN, REPLY_BYTES_MAX, kind};
 
-/// Requests waiting for one shim; its loop answers each within microseconds.
+/// The most requests queued for one shim, which answers each within microseconds.
 const REQUESTS_MAX: usize = 32;
 
 /// A shim answers immediately; one that does not within this time is hung.
@@ -26,12 +29,13 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Why a request to a shim failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// The connection ended; [`super::Launcher::adopt`] says what is left.
+    /// The connection ended; [`super::Launcher::adopt`] finds out the runner's state.
     #[error("the shim is gone")]
     Gone,
     #[error("refused ({code}): {message}")]
     Refused { code: String, message: String },
     #[error("the shim did not answer within {} s", ANSWER_TIMEOUT.as_secs())]
+    // RENAME: Timeout
     Mute,
     #[error("the shim's socket failed")]
     Io(#[from] io::Error),
@@ -45,7 +49,7 @@ pub struct Client {
     requests: mpsc::Sender<Request>,
     observation: watch::Receiver<v1::Observation>,
     lease: Option<wire::Lease>,
-    /// Where the shim listens; any of them will do.
+    /// The sockets on which the shim listens; they are equivalent.
     socket_paths: Vec<PathBuf>,
 }
 
@@ -59,12 +63,12 @@ struct Request {
 type Reply = (u8, BytesMut);
 
 impl Client {
-    /// Connects by the first of `socket_paths` that is there, and subscribes to the status.
+    /// Connects to the first of `socket_paths` that accepts, and subscribes to the shim's status.
     pub(super) async fn connect(socket_paths: Vec<PathBuf>) -> Result<Self, ClientError> {
         let mut opened = Err(ClientError::Gone);
         for socket_path in &socket_paths {
             opened = Connection::open(socket_path).await;
-            // Any other answer is the shim's.
+            // Only an I/O error is a reason to try the next socket; any other result came from the shim itself.
             if !matches!(opened, Err(ClientError::Io(_))) {
                 break;
             }
@@ -74,7 +78,7 @@ impl Client {
         let status = welcome.status.and_then(|status| status.observation).unwrap_or_default();
         let (sender, observation) = watch::channel(status);
         let (requests, incoming) = mpsc::channel(REQUESTS_MAX);
-        tokio::spawn(Link { connection, status: sender, incoming, pending: VecDeque::new() }.run());
+        tokio::spawn(ConnectionTask { connection, status: sender, incoming, pending: VecDeque::new() }.run());
         Ok(Self { requests, observation, lease: welcome.lease, socket_paths })
     }
 
@@ -84,7 +88,7 @@ impl Client {
         self.observation.borrow().clone()
     }
 
-    /// Every change from now on. The sender is dropped when the shim dies.
+    /// Subscribes to the status. The channel closes when the shim dies.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<v1::Observation> {
         self.observation.clone()
@@ -96,44 +100,46 @@ impl Client {
         self.lease
     }
 
-    /// Gives the shim a deadline (P5, P11), ns of CLOCK_BOOTTIME, 0 for none; returns its resulting lease. A deadline earlier than the
-    /// current one applies only with `lower` (P13).
+    /// Sends the shim a deadline in ns of CLOCK_BOOTTIME, 0 for none, and returns its resulting lease (rules P5, P11 in
+    /// docs/protocol.md). A deadline earlier than the current one applies only with `lower` (rule P13).
     ///
     /// # Errors
     /// When the shim has exited or hangs; refused by a shim that does not support deadlines.
     pub async fn set_lease(&self, deadline_ns: u64, lower: bool) -> Result<wire::Lease, ClientError> {
         let frame = wire::frame(kind::LEASE, &wire::SetLease { deadline_ns, lower });
-        decode(&self.ask(frame).await?.1)
+        decode(&self.request(frame).await?.1)
     }
 
-    /// Starts the stop sequence, or escalates it with `force`. The end is reported through [`Client::watch`].
+    /// Stops the runner with SIGINT, SIGTERM and SIGKILL in turn, or with `force` by SIGKILL at once. The end is reported through
+    /// [`Client::watch`].
     ///
     /// # Errors
     /// When the shim has exited.
     pub async fn stop(&self, force: bool, reason: &str) -> Result<(), ClientError> {
         let stop = wire::Stop { force, reason: reason.to_owned() };
-        self.ask(wire::frame(kind::STOP, &stop)).await.map(drop)
+        self.request(wire::frame(kind::STOP, &stop)).await.map(drop)
     }
 
-    /// The grid as text.
+    /// The terminal's screen as text.
     ///
     /// # Errors
     /// Refused with `no_terminal` for runners with pipes.
     pub async fn screen(&self) -> Result<v1::GetScreenResponse, ClientError> {
-        decode(&self.ask(wire::raw_frame(kind::SCREEN, &[])).await?.1)
+        decode(&self.request(wire::raw_frame(kind::SCREEN, &[])).await?.1)
     }
 
     /// Types into the program without attaching, at most 64 KiB at once.
     ///
     /// # Errors
-    /// Refused with `driver_taken` while there is a driver (unless `steal`), `runner_ended`, `input_full`, `input_closed`.
+    /// Refused with `driver_taken` while there is a driver (unless `steal` is set), and with `runner_ended`, `input_full` or
+    /// `input_closed`.
     pub async fn input(&self, data: Vec<u8>, steal: bool, viewer: &str) -> Result<(), ClientError> {
-        let input = typed(data, steal, viewer)?;
-        self.ask(wire::frame(kind::TYPE, &input)).await.map(drop)
+        let input = input_message(data, steal, viewer)?;
+        self.request(wire::frame(kind::TYPE, &input)).await.map(drop)
     }
 
-    /// As [`Client::input`], once for each `request_id`. Returns how much the program has been given under it, `None` from
-    /// a shim that does not count; without data it only answers that.
+    /// Like [`Client::input`], but a repeated `request_id` types nothing twice. Returns how many bytes the program has been given under
+    /// that id, or `None` if the shim is too old to count them. With empty `data` it only returns the count.
     ///
     /// # Errors
     /// As [`Client::input`].
@@ -144,14 +150,14 @@ impl Client {
         viewer: &str,
         request_id: &str,
     ) -> Result<Option<u64>, ClientError> {
-        let input = typed(data, steal, viewer)?;
+        let input = input_message(data, steal, viewer)?;
         let once = wire::TypeOnce { request_id: request_id.to_owned(), input: Some(input) };
-        match self.ask(wire::frame(kind::TYPE_ONCE, &once)).await {
+        match self.request(wire::frame(kind::TYPE_ONCE, &once)).await {
             Ok((_, body)) => decode(&body).map(|taken: v1::AttachTaken| Some(taken.offset)),
-            // A shim of the first release has typed nothing yet.
+            // A shim of the first release does not know this request and has typed nothing, so the input is sent again the plain way.
             Err(ClientError::Refused { code, .. }) if code == "unknown_request" => {
                 let input = once.input.unwrap_or_default();
-                self.ask(wire::frame(kind::TYPE, &input)).await.map(|_| None)
+                self.request(wire::frame(kind::TYPE, &input)).await.map(|_| None)
             }
             Err(error) => Err(error),
         }
@@ -160,9 +166,9 @@ impl Client {
     /// Tells the shim of an ended runner to exit: its end has been acknowledged.
     ///
     /// # Errors
-    /// Refused with `running` before the end.
+    /// Refused with `running` if the runner has not ended.
     pub async fn reap(&self) -> Result<(), ClientError> {
-        self.ask(wire::raw_frame(kind::REAP, &[])).await.map(drop)
+        self.request(wire::raw_frame(kind::REAP, &[])).await.map(drop)
     }
 
     /// Opens a viewer, on a connection of its own.
@@ -183,7 +189,7 @@ impl Client {
         Err(ClientError::Refused { code: "unreachable".into(), message: message.into() })
     }
 
-    async fn ask(&self, frame: Vec<u8>) -> Result<Reply, ClientError> {
+    async fn request(&self, frame: Vec<u8>) -> Result<Reply, ClientError> {
         let (reply, answer) = oneshot::channel();
         self.requests.send(Request { frame, reply }).await.map_err(|_| ClientError::Gone)?;
         match tokio::time::timeout(ANSWER_TIMEOUT, answer).await {
@@ -193,15 +199,15 @@ impl Client {
     }
 }
 
-/// Owns the connection: requests go out, answers come back in order, status frames in between.
-struct Link {
+/// The task that owns the connection. The shim answers requests in order, and sends status frames in between.
+struct ConnectionTask {
     connection: Connection,
     status: watch::Sender<v1::Observation>,
     incoming: mpsc::Receiver<Request>,
     pending: VecDeque<oneshot::Sender<Result<Reply, ClientError>>>,
 }
 
-impl Link {
+impl ConnectionTask {
     async fn run(mut self) {
         loop {
             let Connection { reader, writer, buffer } = &mut self.connection;
@@ -214,7 +220,7 @@ impl Link {
                 request = self.incoming.recv() => {
                     let Some(request) = request else { return };
                     self.pending.push_back(request.reply);
-                    // Frames are small against a socket buffer that the shim empties at once.
+                    // This write does not block for long: frames are small, and the shim empties the socket at once.
                     if writer.write_all(&request.frame).await.is_err() {
                         return;
                     }
@@ -224,7 +230,7 @@ impl Link {
     }
 
     fn handle_frames(&mut self) -> Result<(), ClientError> {
-        while let Some((frame_kind, body)) = take(&mut self.connection.buffer)? {
+        while let Some((frame_kind, body)) = take_frame(&mut self.connection.buffer)? {
             match frame_kind {
                 kind::STATUS => {
                     let status: wire::Record = decode(&body)?;
@@ -247,7 +253,7 @@ impl Link {
     }
 }
 
-/// A connection after its hello.
+/// A connection to a shim on which the protocol version has been agreed.
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) reader: OwnedReadHalf,
@@ -256,9 +262,9 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Connects and greets.
+    /// Connects and negotiates the protocol version.
     pub(super) async fn open(socket: &Path) -> Result<(Self, wire::Welcome), ClientError> {
-        let (path, _dir) = short(socket)?;
+        let (path, _dir) = short_socket_path(socket)?;
         let (reader, writer) = UnixStream::connect(path).await?.into_split();
         let mut connection = Self { reader, writer, buffer: BytesMut::new() };
         let hello = wire::Hello { protocol_min: PROTOCOL_MIN, protocol_max: PROTOCOL_MAX };
@@ -278,7 +284,7 @@ impl Connection {
 
     pub(super) async fn receive(&mut self) -> Result<Reply, ClientError> {
         loop {
-            if let Some(frame) = take(&mut self.buffer)? {
+            if let Some(frame) = take_frame(&mut self.buffer)? {
                 return Ok(frame);
             }
             fill(&mut self.reader, &mut self.buffer).await?;
@@ -286,13 +292,13 @@ impl Connection {
     }
 }
 
-/// Reads more; the end of the connection is an error. Cancel-safe.
+/// Reads more bytes into `buffer`; the end of the connection is an error. Cancel-safe.
 pub(super) async fn fill(reader: &mut OwnedReadHalf, buffer: &mut BytesMut) -> Result<(), ClientError> {
     if reader.read_buf(buffer).await? == 0 { Err(ClientError::Gone) } else { Ok(()) }
 }
 
-/// Takes one whole frame off the front.
-pub(super) fn take(buffer: &mut BytesMut) -> Result<Option<Reply>, ClientError> {
+/// Removes the first frame from `buffer`; `None` while it is incomplete.
+pub(super) fn take_frame(buffer: &mut BytesMut) -> Result<Option<Reply>, ClientError> {
     let length = wire::peek(buffer, REPLY_BYTES_MAX)
         .map_err(|length| ClientError::Protocol(format!("a frame of {length} bytes")))?;
     match length {
@@ -310,7 +316,7 @@ pub(super) fn take(buffer: &mut BytesMut) -> Result<Option<Reply>, ClientError> 
     }
 }
 
-fn typed(data: Vec<u8>, steal: bool, viewer: &str) -> Result<wire::Type, ClientError> {
+fn input_message(data: Vec<u8>, steal: bool, viewer: &str) -> Result<wire::Type, ClientError> {
     if data.len() > wire::CHUNK_BYTES_MAX {
         let message = format!("{} bytes at once, at most {} are taken", data.len(), wire::CHUNK_BYTES_MAX);
         return Err(ClientError::Refused { code: "bad_argument".into(), message });

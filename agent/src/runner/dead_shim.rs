@@ -1,28 +1,30 @@
-//! Builds the end record of an epoch whose shim died without writing one. No I/O.
+//! Builds the exit record of a runner whose shim died without writing one. A *shim* is the process that owns one runner's terminal and
+//! outlives the agent. This module does no I/O.
 
 use stratavore_proto::v1;
 
 use crate::shim::deadline;
 
-/// The revision of a record written without a shim: above every one a shim can have counted to, since it counts
-/// transitions of one epoch.
+/// The revision number of such a record. A shim counts one revision for each state change, so this is higher than any that it can have
+/// reported.
 pub(super) const REV_WITHOUT_SHIM: u64 = 1000;
 
 /// What the host can observe about a dead shim that left no record.
 #[derive(Debug, Clone, Default)]
 pub struct DeadShim {
-    /// It ran under another boot id.
+    /// Whether the machine has rebooted since the shim started.
     pub rebooted: bool,
-    /// Its deadline had passed (P11).
+    /// Whether the shim's deadline had passed; the kernel kills a shim at that time (rule P11 in docs/protocol.md).
     pub deadline_passed: bool,
-    /// The remaining processes of its tree that cannot be killed (P15).
+    /// The runner's remaining processes that cannot be killed (rule P15).
     pub leftovers: Vec<String>,
+    /// The mechanism that contained the runner's processes: `cgroup`, `pidns` or `weak`.
     pub fence: String,
     pub started_at_unix_ms: i64,
 }
 
 impl DeadShim {
-    /// The record that takes the place of the shim's own.
+    /// Builds the record. `epoch` names this start of the runner, and `log_end` is the number of bytes of its output.
     #[must_use]
     pub fn observation(
         self,

@@ -1,4 +1,5 @@
-//! Builds the environment of a command: a small base, the variables that the launch asks for, and the runner's identity.
+//! Builds the environment of a runner's command: a few base variables, the variables that the launch asks for, and the runner's
+//! identity, which includes its *epoch* (the id of this start of the runner).
 
 use std::collections::BTreeMap;
 
@@ -6,10 +7,10 @@ use stratavore_proto::v1;
 
 use crate::epoch::Epoch;
 
-/// For commands of agents that were started without a PATH.
+/// The `PATH` of commands when the agent itself was started without one.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// The terminal type of the shim's screen: every viewer's terminal understands it.
+/// The terminal type that the agent emulates for commands; the terminals that users attach from all understand it.
 const TERM: &str = "xterm-256color";
 
 /// One user's line of `/etc/passwd`.
@@ -22,7 +23,7 @@ struct Account {
 
 /// The part of the agent's own environment that commands inherit.
 #[derive(Debug, Clone)]
-pub(super) struct Base {
+pub(super) struct BaseEnvironment {
     path: String,
     home: String,
     user: String,
@@ -30,32 +31,33 @@ pub(super) struct Base {
     lang: String,
 }
 
-impl Base {
-    /// From this process and its account. Everything else of the agent's environment stays with the agent.
+impl BaseEnvironment {
+    /// Reads the values from the agent's environment, with defaults from its user's account. No other variable of the agent is passed
+    /// on.
     pub(super) fn of_agent() -> Self {
         let uid = rustix::process::getuid().as_raw();
         let table = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
-        let account = find(&table, uid).unwrap_or_else(|| Account {
+        let account = find_account(&table, uid).unwrap_or_else(|| Account {
             name: uid.to_string(),
             home: "/".into(),
             shell: "/bin/sh".into(),
         });
-        let own = |name: &str, default: &str| {
+        let inherited = |name: &str, default: &str| {
             std::env::var(name).ok().filter(|value| !value.is_empty()).unwrap_or_else(|| default.to_owned())
         };
         Self {
-            path: own("PATH", PATH),
-            home: own("HOME", &account.home),
-            user: own("USER", &account.name),
-            shell: own("SHELL", &account.shell),
-            lang: own("LANG", "C.UTF-8"),
+            path: inherited("PATH", PATH),
+            home: inherited("HOME", &account.home),
+            user: inherited("USER", &account.name),
+            shell: inherited("SHELL", &account.shell),
+            lang: inherited("LANG", "C.UTF-8"),
         }
     }
 
     /// The whole environment of one command, sorted by name; later sources replace earlier ones.
     pub(super) fn compose(&self, start: &v1::RunnerStart, runner: &str, epoch: Epoch) -> Vec<v1::EnvVar> {
         let mut all = self.variables();
-        // A launch that names another terminal must also specify its colours.
+        // The default `COLORTERM` describes the default terminal, so it is dropped if the launch sets `TERM`.
         if start.env.iter().any(|var| var.name == "TERM") {
             all.remove("COLORTERM");
         }
@@ -81,12 +83,12 @@ impl Base {
         all
     }
 
-    /// argv: an empty command is the host's shell.
+    /// The command's argv. An empty command means the host's shell.
     pub(super) fn command(&self, start: &v1::RunnerStart) -> Vec<String> {
         if start.command.is_empty() { vec![self.shell.clone()] } else { start.command.clone() }
     }
 
-    /// Where it starts: an empty workdir is the home directory.
+    /// The command's working directory. An empty one means the home directory.
     pub(super) fn workdir(&self, start: &v1::RunnerStart) -> String {
         if start.workdir.is_empty() { self.home.clone() } else { start.workdir.clone() }
     }
@@ -94,15 +96,19 @@ impl Base {
 
 /// The variables that every command on this host has.
 pub(crate) fn base_environment() -> Vec<v1::EnvVar> {
-    Base::of_agent().variables().into_iter().map(|(name, value)| v1::EnvVar { name, value }).collect()
+    BaseEnvironment::of_agent()
+        .variables()
+        .into_iter()
+        .map(|(name, value)| v1::EnvVar { name, value })
+        .collect()
 }
 
-/// Where the programs of commands are looked for.
+/// The `PATH` that commands get.
 pub(crate) fn search_path() -> String {
-    Base::of_agent().path
+    BaseEnvironment::of_agent().path
 }
 
-fn find(passwd: &str, uid: u32) -> Option<Account> {
+fn find_account(passwd: &str, uid: u32) -> Option<Account> {
     passwd.lines().find_map(|line| {
         let fields: Vec<&str> = line.split(':').collect();
         let [name, _, id, _, _, home, shell] = fields.as_slice() else { return None };
@@ -119,8 +125,8 @@ fn find(passwd: &str, uid: u32) -> Option<Account> {
 mod tests {
     use super::*;
 
-    fn base() -> Base {
-        Base {
+    fn base() -> BaseEnvironment {
+        BaseEnvironment {
             path: "/bin".into(),
             home: "/home/x".into(),
             user: "x".into(),
@@ -130,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn the_launch_overrides_the_base_but_not_who_it_is() {
+    fn the_launch_overrides_the_base_but_not_the_runner_identity() {
         let var = |name: &str, value: &str| v1::EnvVar { name: name.into(), value: value.into() };
         let start = v1::RunnerStart {
             env: vec![var("LANG", "de"), var("STRATAVORE_RUNNER_ID", "forged"), var("A", "1"), var("A", "2")],
@@ -149,10 +155,10 @@ mod tests {
     }
 
     #[test]
-    fn accounts_are_found_by_number() {
+    fn accounts_are_found_by_uid() {
         let table = "root:x:0:0:root:/root:/bin/bash\nbroken\nu:x:1000:1000::/home/u:\n";
-        assert_eq!(find(table, 0).unwrap().shell, "/bin/bash");
-        assert_eq!(find(table, 1000).unwrap().shell, "/bin/sh");
-        assert_eq!(find(table, 7), None);
+        assert_eq!(find_account(table, 0).unwrap().shell, "/bin/bash");
+        assert_eq!(find_account(table, 1000).unwrap().shell, "/bin/sh");
+        assert_eq!(find_account(table, 7), None);
     }
 }

@@ -1,4 +1,5 @@
-//! Freezes a runner: none of its processes runs until it is thawed, or until its shim ends it.
+//! Freezes a runner: none of its processes runs until it is thawed or stopped. This uses the runner's cgroup if it has one, and SIGSTOP
+//! otherwise. The runner's *shim*, the process that owns its terminal, keeps running.
 
 use std::io;
 use std::path::Path;
@@ -6,7 +7,7 @@ use std::path::Path;
 use rustix::process::Signal;
 
 use super::launch::Launcher;
-use super::sweep::signal_exactly;
+use super::sweep::signal_process;
 use crate::shim::fence::cgroup::Leaf;
 use crate::shim::fence::descendants::{Stat, descendants};
 use crate::shim::identity::Identity;
@@ -16,17 +17,17 @@ impl Launcher {
     ///
     /// # Errors
     /// When its directory cannot be read.
-    pub fn set_frozen(&self, dir: &Path, still: bool) -> io::Result<()> {
+    pub fn set_frozen(&self, dir: &Path, freeze: bool) -> io::Result<()> {
         let Some(identity) = Identity::read(dir)?.filter(|identity| identity.boot_id == self.boot_id())
         else {
             return Ok(());
         };
-        let frozen = Leaf::open(&identity.cgroup).is_ok_and(|leaf| leaf.freeze(still).is_ok());
-        if !frozen {
-            let signal = if still { Signal::STOP } else { Signal::CONT };
+        let used_cgroup = Leaf::open(&identity.cgroup).is_ok_and(|leaf| leaf.freeze(freeze).is_ok());
+        if !used_cgroup {
+            let signal = if freeze { Signal::STOP } else { Signal::CONT };
             for pid in descendants(identity.pid) {
                 let Some(stat) = Stat::read(pid) else { continue };
-                signal_exactly(pid, stat.start_ticks, signal);
+                signal_process(pid, stat.start_ticks, signal);
             }
         }
         Ok(())

@@ -1,4 +1,8 @@
-//! Detects what this host can fence and limit, once at agent startup.
+//! Detects, at agent startup, which resource limits this host can enforce and how it can *fence* a runner, that is, contain all of its
+//! processes so that they can be killed together. The fence is a cgroup v2 *leaf* (a cgroup for one runner), a PID namespace, or
+//! `weak`, which only tracks descendants.
+//!
+//! It also builds the fence settings for each runner's *shim*, the process that owns the runner's terminal and applies them.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,31 +20,31 @@ const SYS_ADMIN: u64 = 1 << 21;
 /// CPU quota is given per period of this length, the kernel's default.
 const CPU_PERIOD_US: u64 = 100_000;
 
-/// Controllers by which a launch can be limited.
-const LIMITED: [&str; 3] = ["memory", "cpu", "pids"];
+/// The cgroup controllers that enforce the limits of a launch.
+const LIMIT_CONTROLLERS: [&str; 3] = ["memory", "cpu", "pids"];
 
-/// Tells the probes of one process apart.
+/// Numbers the temporary cgroups that this process creates to test its permissions.
 static PROBES: AtomicU64 = AtomicU64::new(0);
 
-/// Limit on the processes and threads of one limited runner: it stops a fork bomb, but no build reaches it.
+/// The limit on processes and threads for a runner that has a memory or CPU limit. It stops a fork bomb, but no build reaches it.
 const PIDS_MAX: u64 = 4096;
 
 /// Which fence a start should use.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum FencePreference {
-    /// A cgroup leaf, else (as root) a PID namespace, else the subreaper alone.
+    /// A cgroup leaf if possible, else (as root) a PID namespace, else the weak fence.
     ///
     /// The leaf comes first because it costs 0.1 ms against 1 ms and changes nothing that the command sees. A user namespace is never
     /// chosen automatically: in it `sudo` and other set-uid programs do not work.
     #[default]
     Auto,
     Cgroup,
-    /// A PID namespace; without root inside a user namespace.
+    /// A PID namespace. An agent that is not root creates it inside a user namespace.
     PidNamespace,
     Weak,
 }
 
-/// The host's capabilities; see the module.
+/// The fences and limits that are available on this host.
 #[derive(Debug, Clone, Default)]
 pub struct Host {
     /// Directory of the v2 hierarchy below which leaves can be made and killed.
@@ -51,8 +55,10 @@ pub struct Host {
     v1: Vec<(String, PathBuf)>,
     /// The control group that counts the memory of runners.
     memory_group: Option<PathBuf>,
-    /// Counts the OOM kills of runners that have no count of their own, among others.
+    /// The path of a file that counts the OOM kills of a whole group of processes. It is used for runners that have no counter of their
+    /// own.
     shared_oom_counter: String,
+    /// Whether the agent has CAP_SYS_ADMIN.
     root: bool,
     user_namespaces: bool,
 }
@@ -60,39 +66,41 @@ pub struct Host {
 impl Host {
     /// Probes the host, and creates the directories this agent will use. `scope` tells the agents of one host apart.
     ///
-    /// When the agent's own v2 cgroup is delegated and holds no other process, the agent moves into a leaf of it, so that controllers
-    /// can be enabled for its siblings. Not under systemd: it starts a service's process in the service's own cgroup, and the kernel
-    /// refuses that where children have controllers.
+    /// When the agent's own v2 cgroup is delegated and holds no other process, the agent moves into a child of it, so that controllers
+    /// can be enabled for the other children. This is skipped under systemd, which restarts a service in the service's own cgroup; the
+    /// kernel refuses that once the cgroup's children have controllers.
     #[must_use]
     pub fn prepare(scope: &str) -> Self {
-        let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-        let may_limit = unit_of(&own).is_none();
-        Self::below(scope, &own, may_limit.then_some((std::process::id(), &LIMITED)))
+        let membership = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+        let may_limit = unit_of(&membership).is_none();
+        Self::in_cgroup(scope, &membership, may_limit.then_some((std::process::id(), &LIMIT_CONTROLLERS)))
     }
 
-    /// In the cgroup of `keeper`, which systemd has created just for runners: they get every available controller.
-    pub(super) fn delegated(scope: &str, keeper: u32) -> Self {
-        let own = fs::read_to_string(format!("/proc/{keeper}/cgroup")).unwrap_or_default();
-        Self::below(scope, &own, Some((keeper, &[])))
+    /// Like [`Self::prepare`], but in the cgroup of the process `owner_pid`, which systemd has created just for runners. They get every
+    /// available controller.
+    pub(super) fn delegated(scope: &str, owner_pid: u32) -> Self {
+        let membership = fs::read_to_string(format!("/proc/{owner_pid}/cgroup")).unwrap_or_default();
+        Self::in_cgroup(scope, &membership, Some((owner_pid, &[])))
     }
 
-    /// `limits`: the process that must leave the cgroup so that its children can have controllers, and which controllers; none = all.
-    fn below(scope: &str, own: &str, limits: Option<(u32, &[&str])>) -> Self {
+    /// Sets up the runners' cgroups below the cgroups in `membership`, the text of a `/proc/PID/cgroup` file. `limits` names the
+    /// process that must move out so that child cgroups can have controllers, and the controllers to enable; an empty list means all.
+    fn in_cgroup(scope: &str, membership: &str, limits: Option<(u32, &[&str])>) -> Self {
         let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
         let root = effective_capabilities() & SYS_ADMIN != 0;
         let mut host = Self { root, user_namespaces: user_namespaces_allowed(), ..Self::default() };
-        host.memory_group = memory_dir(&mounts, own);
-        host.shared_oom_counter = text(&oom_counter(host.memory_group()));
+        host.memory_group = memory_dir(&mounts, membership);
+        host.shared_oom_counter = path_string(&oom_counter(host.memory_group()));
         let name = format!("stratavore-{scope}");
-        if let Some(here) = v2_dir(&mounts, own) {
-            if let Some((inhabitant, wanted)) = limits {
-                delegate(&here, &name, inhabitant, wanted);
+        if let Some(parent) = v2_dir(&mounts, membership) {
+            if let Some((resident_pid, wanted)) = limits {
+                delegate(&parent, &name, resident_pid, wanted);
             }
-            host.use_v2(&here.join(&name).join("runners"));
+            host.use_v2(&parent.join(&name).join("runners"));
         }
-        for controller in LIMITED {
-            let dir = v1_dir(&mounts, own, controller).map(|dir| dir.join(&name));
-            if let Some(dir) = dir.filter(|dir| fs::create_dir_all(dir).is_ok() && is_ours(dir)) {
+        for controller in LIMIT_CONTROLLERS {
+            let dir = v1_dir(&mounts, membership, controller).map(|dir| dir.join(&name));
+            if let Some(dir) = dir.filter(|dir| fs::create_dir_all(dir).is_ok() && is_writable(dir)) {
                 host.v1.push((controller.to_owned(), dir));
             }
         }
@@ -104,7 +112,7 @@ impl Host {
             return;
         }
         self.v2_controllers = controllers(base);
-        self.v2_controllers.retain(|controller| switch_on(base, controller));
+        self.v2_controllers.retain(|controller| enable_controller(base, controller));
         self.v2 = Some(base.to_owned());
     }
 
@@ -114,7 +122,7 @@ impl Host {
         memory_dir(&read("mountinfo"), &read("cgroup"))
     }
 
-    /// The control group that counts the runners' memory: a different one where systemd starts services for them.
+    /// The control group that counts the runners' memory. It differs from the agent's if systemd runs them in a service of their own.
     pub(crate) fn memory_group(&self) -> Option<&Path> {
         self.memory_group.as_deref()
     }
@@ -136,13 +144,13 @@ impl Host {
         features.extend(self.v2.is_some().then(|| "cgroup2".to_owned()));
         features.extend(self.root.then(|| "pidns".to_owned()));
         features.extend(self.user_namespaces.then(|| "userns".to_owned()));
-        for controller in LIMITED {
-            features.extend(self.limits(controller).then(|| format!("limit-{controller}")));
+        for controller in LIMIT_CONTROLLERS {
+            features.extend(self.can_limit(controller).then(|| format!("limit-{controller}")));
         }
         features
     }
 
-    fn limits(&self, controller: &str) -> bool {
+    fn can_limit(&self, controller: &str) -> bool {
         self.v2_controllers.iter().any(|name| name == controller) || self.v1_of(controller).is_some()
     }
 
@@ -150,13 +158,14 @@ impl Host {
         self.v1.iter().find(|(name, _)| name == controller).map(|(_, dir)| dir.as_path())
     }
 
-    /// The control group of one epoch, where there are any.
+    /// The leaf for the runner directory named `key`; `None` without a usable v2 hierarchy.
     pub(super) fn leaf(&self, key: &str) -> Option<PathBuf> {
         self.v2.as_ref().map(|base| base.join(key))
     }
 
-    /// The fence settings sent to a shim for one epoch. Limits this host cannot set are left out: `features` reports that beforehand.
-    pub(super) fn order(
+    /// The fence settings to send to a shim. Limits that this host cannot set are left out; the cluster knows that from
+    /// [`Self::features`].
+    pub(super) fn fence_order(
         &self,
         key: &str,
         start: &v1::RunnerStart,
@@ -167,7 +176,7 @@ impl Host {
         let wants_namespace = matches!(preference, FencePreference::PidNamespace)
             || (preference == FencePreference::Auto && leaf.is_none() && self.root);
         let mut order = FenceOrder {
-            cgroup: leaf.as_deref().filter(|_| wants_leaf).map(text).unwrap_or_default(),
+            cgroup: leaf.as_deref().filter(|_| wants_leaf).map(path_string).unwrap_or_default(),
             pid_namespace: wants_namespace,
             user_namespace: wants_namespace && !self.root,
             ..Default::default()
@@ -176,7 +185,7 @@ impl Host {
             .as_deref()
             .filter(|_| wants_leaf && self.v2_controllers.iter().any(|name| name == "memory"))
         {
-            Some(leaf) => order.oom_counter = text(&leaf.join("memory.events")),
+            Some(leaf) => order.oom_counter = path_string(&leaf.join("memory.events")),
             None => order.shared_oom_counter.clone_from(&self.shared_oom_counter),
         }
         let limits = [
@@ -200,12 +209,12 @@ impl Host {
     }
 }
 
-fn text(path: &Path) -> String {
+fn path_string(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
 fn control(dir: &Path, file: &str, value: String) -> ControlFile {
-    ControlFile { path: text(&dir.join(file)), value }
+    ControlFile { path: path_string(&dir.join(file)), value }
 }
 
 fn quota(cpu_milli: u64) -> u64 {
@@ -225,11 +234,11 @@ fn v2_limit(order: &mut FenceOrder, leaf: &Path, controller: &str, value: u64) {
 }
 
 fn v1_limit(order: &mut FenceOrder, dir: &Path, controller: &str, value: u64) {
-    order.join.push(text(dir));
+    order.join.push(path_string(dir));
     match controller {
         "memory" => {
             order.limits.push(control(dir, "memory.limit_in_bytes", value.to_string()));
-            order.oom_counter = text(&dir.join("memory.oom_control"));
+            order.oom_counter = path_string(&dir.join("memory.oom_control"));
         }
         "cpu" => {
             order.limits.push(control(dir, "cpu.cfs_period_us", CPU_PERIOD_US.to_string()));
@@ -239,42 +248,44 @@ fn v1_limit(order: &mut FenceOrder, dir: &Path, controller: &str, value: u64) {
     }
 }
 
-/// Moves the only process of a delegated cgroup into a leaf of it, and enables the controllers for the other leaves. Does nothing if
-/// there are other processes: then there are no limits, but the kill works.
-fn delegate(here: &Path, name: &str, inhabitant: u32, wanted: &[&str]) {
-    let mut controllers = controllers(here);
+/// Moves the only process of a delegated cgroup into a child cgroup, and enables the controllers for its other children. Does nothing
+/// if there are other processes: then there are no limits, but `cgroup.kill` still works.
+fn delegate(parent: &Path, name: &str, resident_pid: u32, wanted: &[&str]) {
+    let mut controllers = controllers(parent);
     controllers.retain(|name| wanted.is_empty() || wanted.contains(&name.as_str()));
     if controllers.is_empty() {
         return;
     }
-    // The root of the hierarchy may have processes beside leaves.
-    if here.join("cgroup.type").exists() {
-        let inhabitant = inhabitant.to_string();
-        let inhabitants = fs::read_to_string(here.join("cgroup.procs")).unwrap_or_default();
-        let agent = here.join(name).join("agent");
-        let alone = inhabitants.lines().all(|pid| pid == inhabitant);
+    // Only a non-root cgroup has this file. The root may have both processes and controllers, so nothing has to move there.
+    if parent.join("cgroup.type").exists() {
+        let resident_pid = resident_pid.to_string();
+        let residents = fs::read_to_string(parent.join("cgroup.procs")).unwrap_or_default();
+        let agent = parent.join(name).join("agent");
+        let alone = residents.lines().all(|pid| pid == resident_pid);
         if !alone
             || fs::create_dir_all(&agent).is_err()
-            || fs::write(agent.join("cgroup.procs"), inhabitant).is_err()
+            || fs::write(agent.join("cgroup.procs"), resident_pid).is_err()
         {
             return;
         }
-    } else if fs::create_dir_all(here.join(name)).is_err() {
+    } else if fs::create_dir_all(parent.join(name)).is_err() {
         return;
     }
     for controller in controllers {
-        let _on = switch_on(here, &controller) && switch_on(&here.join(name), &controller);
+        let _enabled =
+            enable_controller(parent, &controller) && enable_controller(&parent.join(name), &controller);
     }
 }
 
 /// The controllers that a cgroup could enable for its children.
 fn controllers(dir: &Path) -> Vec<String> {
-    let text = fs::read_to_string(dir.join("cgroup.controllers")).unwrap_or_default();
-    text.split_whitespace().map(str::to_owned).collect()
+    let content = fs::read_to_string(dir.join("cgroup.controllers")).unwrap_or_default();
+    content.split_whitespace().map(str::to_owned).collect()
 }
 
-/// One at a time: a controller that another cgroup holds (cpu with real-time tasks) must not block the others.
-fn switch_on(dir: &Path, controller: &str) -> bool {
+/// Enables one controller for the children of `dir`. Controllers are enabled one by one, so that one that is unavailable (`cpu`, while
+/// real-time tasks run) does not block the others.
+fn enable_controller(dir: &Path, controller: &str) -> bool {
     fs::write(dir.join("cgroup.subtree_control"), format!("+{controller}")).is_ok()
 }
 
@@ -283,51 +294,51 @@ fn can_kill(base: &Path) -> bool {
     with_probe(base, |probe| fs::OpenOptions::new().write(true).open(probe.join("cgroup.kill")).is_ok())
 }
 
-/// Whether directories can be made below `base`: it may have been there before, made by another user.
-fn is_ours(base: &Path) -> bool {
+/// Whether cgroups can be created below `base`, which may have been created by another user.
+fn is_writable(base: &Path) -> bool {
     with_probe(base, |_| true)
 }
 
 fn with_probe(base: &Path, check: impl FnOnce(&Path) -> bool) -> bool {
     let number = PROBES.fetch_add(1, Ordering::Relaxed);
     let probe = base.join(format!("probe-{}-{number}", std::process::id()));
-    let able = fs::create_dir(&probe).is_ok() && check(&probe);
+    let works = fs::create_dir(&probe).is_ok() && check(&probe);
     drop(fs::remove_dir(&probe));
-    able
+    works
 }
 
-fn memory_dir(mounts: &str, own: &str) -> Option<PathBuf> {
-    v1_dir(mounts, own, "memory").or_else(|| v2_dir(mounts, own))
+fn memory_dir(mounts: &str, membership: &str) -> Option<PathBuf> {
+    v1_dir(mounts, membership, "memory").or_else(|| v2_dir(mounts, membership))
 }
 
 /// Our own cgroup in the v2 hierarchy, if one is mounted.
-fn v2_dir(mounts: &str, own: &str) -> Option<PathBuf> {
-    let path = own.lines().find_map(|line| line.strip_prefix("0::"))?;
-    mounts.lines().find_map(|line| mounted(line, path, |kind, _| kind == "cgroup2"))
+fn v2_dir(mounts: &str, membership: &str) -> Option<PathBuf> {
+    let path = membership.lines().find_map(|line| line.strip_prefix("0::"))?;
+    mounts.lines().find_map(|line| path_in_mount(line, path, |kind, _| kind == "cgroup2"))
 }
 
 /// Our own cgroup in the v1 hierarchy of a controller.
-fn v1_dir(mounts: &str, own: &str, controller: &str) -> Option<PathBuf> {
-    let path = own.lines().find_map(|line| {
+fn v1_dir(mounts: &str, membership: &str, controller: &str) -> Option<PathBuf> {
+    let path = membership.lines().find_map(|line| {
         let mut fields = line.splitn(3, ':').skip(1);
         let controllers = fields.next()?;
         controllers.split(',').any(|name| name == controller).then(|| fields.next()).flatten()
     })?;
-    let is_it =
+    let has_controller =
         |kind: &str, options: &str| kind == "cgroup" && options.split(',').any(|option| option == controller);
-    mounts.lines().find_map(|line| mounted(line, path, is_it))
+    mounts.lines().find_map(|line| path_in_mount(line, path, has_controller))
 }
 
 /// Where `path` of a hierarchy lies in the file system, if this line of mountinfo mounts it.
-fn mounted(line: &str, path: &str, wanted: impl Fn(&str, &str) -> bool) -> Option<PathBuf> {
-    let (place, kind) = line.split_once(" - ")?;
+fn path_in_mount(line: &str, path: &str, wanted: impl Fn(&str, &str) -> bool) -> Option<PathBuf> {
+    let (mount, kind) = line.split_once(" - ")?;
     let mut kind = kind.split(' ');
     let (name, _, options) = (kind.next()?, kind.next()?, kind.next()?);
     if !wanted(name, options) {
         return None;
     }
-    let mut place = place.split(' ').skip(3);
-    let (root, point) = (place.next()?, place.next()?);
+    let mut mount = mount.split(' ').skip(3);
+    let (root, point) = (mount.next()?, mount.next()?);
     let below = path.strip_prefix(root.trim_end_matches('/'))?.trim_start_matches('/');
     Some(Path::new(point).join(below))
 }
@@ -339,7 +350,8 @@ fn effective_capabilities() -> u64 {
 }
 
 fn user_namespaces_allowed() -> bool {
-    let number = |path: &str| fs::read_to_string(path).ok().and_then(|text| text.trim().parse::<u64>().ok());
+    let number =
+        |path: &str| fs::read_to_string(path).ok().and_then(|content| content.trim().parse::<u64>().ok());
     number("/proc/sys/user/max_user_namespaces").is_some_and(|max| max > 0)
         && number("/proc/sys/kernel/unprivileged_userns_clone") != Some(0)
         && number("/proc/sys/kernel/apparmor_restrict_unprivileged_userns") != Some(1)
@@ -374,7 +386,7 @@ mod tests {
             ..Host::default()
         };
         let start = v1::RunnerStart { cpu_milli: 500, memory_bytes: 1 << 20, ..Default::default() };
-        let order = host.order("r-1.2", &start, FencePreference::Auto);
+        let order = host.fence_order("r-1.2", &start, FencePreference::Auto);
         assert_eq!(order.cgroup, "/cg/runners/r-1.2");
         assert_eq!(order.join, ["/v1cpu/s/r-1.2"]);
         let set: Vec<(&str, &str)> =
@@ -383,15 +395,19 @@ mod tests {
         assert!(set.contains(&("/v1cpu/s/r-1.2/cpu.cfs_quota_us", "50000")));
         assert_eq!(host.fence(), "cgroup");
         assert_eq!(
-            host.order("r-1.2", &v1::RunnerStart::default(), FencePreference::Weak),
+            host.fence_order("r-1.2", &v1::RunnerStart::default(), FencePreference::Weak),
             FenceOrder::default()
         );
     }
 
     #[test]
-    fn without_a_leaf_root_takes_a_namespace_and_others_do_not() {
+    fn without_a_cgroup_only_root_gets_a_pid_namespace() {
         let order = |root| {
-            Host { root, ..Host::default() }.order("k", &v1::RunnerStart::default(), FencePreference::Auto)
+            Host { root, ..Host::default() }.fence_order(
+                "k",
+                &v1::RunnerStart::default(),
+                FencePreference::Auto,
+            )
         };
         assert!(order(true).pid_namespace && !order(true).user_namespace);
         assert!(!order(false).pid_namespace);

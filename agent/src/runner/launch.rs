@@ -1,5 +1,8 @@
-//! Starts a shim: forked by the zygote, else a plain spawn of our own binary (never a fork of this large process), with one request and
-//! one reply.
+//! Starts a shim. A *shim* is the process that owns one runner's terminal and outlives the agent.
+//!
+//! Normally the *zygote*, a small helper process, forks the shim. Without one the agent spawns its own binary; it never forks itself,
+//! because it is large. Either way the agent sends one message, the [`Order`], and reads one reply, the [`Readiness`]. An *epoch* is
+//! one start of a runner.
 
 use std::fs;
 use std::io;
@@ -15,42 +18,44 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
 use super::client::{Client, ClientError};
-use super::environment::Base;
+use super::environment::BaseEnvironment;
 use super::host::{FencePreference, Host};
 use super::zygote::{Service, Zygote};
 use crate::epoch::{Epoch, KeyError, RunnerKey};
 use crate::shim::identity::{COMMAND_NAME, boot_id};
-use crate::shim::listeners::beside;
+use crate::shim::listeners::fallback_socket;
 use crate::shim::wire::{Lease, Order, Readiness};
 use crate::shim::{SOCKET_PATH_MAX, exit};
 
-/// A shim reports ready within milliseconds; under the worst load this host may see, well within this.
+/// A shim reports that it is ready within milliseconds; this timeout allows for a heavily loaded host.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The binary that is running, even when an upgrade has replaced the file.
 const OWN_PROGRAM: &str = "/proc/self/exe";
 
-/// One epoch to be started.
+/// The description of one epoch to start.
 #[derive(Debug, Clone)]
 pub struct StartSpec {
     pub runner: String,
     pub epoch: v1::Epoch,
     pub start: v1::RunnerStart,
-    /// Between TERM and KILL.
+    /// The time between SIGTERM and SIGKILL when the runner is stopped.
     pub kill_grace: Duration,
+    /// How to contain the runner's processes.
     pub fence: FencePreference,
-    /// P10: armed before the command is forked.
+    /// The deadline at which the shim kills the runner unless it gets a later one. It is in force before the command is forked (rule
+    /// P10 in docs/protocol.md).
     pub lease: Lease,
-    /// The uid of the account that it runs under; none = the agent's user.
+    /// The uid to run the command under; `None` for the agent's own user.
     pub uid: Option<u32>,
 }
 
-/// Why nothing runs now.
+/// Why a start failed.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error("this epoch was started here before; adopt its directory")]
     Exists,
-    /// The command could not be started; the record is in the directory.
+    /// The command could not be started; its exit record is in the directory.
     #[error("the command did not start: {}", .0.reason)]
     Failed(Box<v1::Observation>),
     #[error(
@@ -64,12 +69,13 @@ pub enum StartError {
     #[error("the shim did not start: {0}")]
     Shim(String),
     #[error("the shim did not say that it is ready within {} s", READY_TIMEOUT.as_secs())]
+    // RENAME: Timeout
     Mute,
     #[error("the shim started but its socket does not answer")]
     Connect(#[source] ClientError),
 }
 
-/// Starts and adopts shims. Cheap to clone.
+/// Starts shims, and takes over those of an earlier agent process. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Launcher {
     shared: Arc<Shared>,
@@ -80,7 +86,7 @@ struct Shared {
     sockets: PathBuf,
     zygote: Zygote,
     program: PathBuf,
-    base: Base,
+    base: BaseEnvironment,
     boot_id: String,
     log_limits: (u64, u32),
 }
@@ -94,19 +100,19 @@ impl Launcher {
                 zygote: Zygote::new(&sockets, Arc::new(host), None),
                 sockets,
                 program: OWN_PROGRAM.into(),
-                base: Base::of_agent(),
+                base: BaseEnvironment::of_agent(),
                 boot_id: boot_id(),
                 log_limits: (0, 0),
             }),
         }
     }
 
-    /// Lets systemd start the zygotes, in services of their own: `socket` is where systemd listens for that, `scope` tells the agents of
-    /// one host apart. If it does not answer, this setting has no effect.
+    /// Lets systemd start the zygote in a service of its own. systemd listens for that request at `socket`, and `scope` tells the
+    /// agents of one machine apart. If systemd does not answer, the agent starts the zygote itself.
     #[must_use]
     pub fn in_service(self, socket: PathBuf, scope: &str) -> Self {
         let service = Service { socket, scope: scope.to_owned() };
-        self.changed(|shared| {
+        self.modified(|shared| {
             shared.zygote = Zygote::new(&shared.sockets, shared.zygote.host(), Some(service));
         })
     }
@@ -114,16 +120,16 @@ impl Launcher {
     /// Starts shims from another binary than the running one (tests and benchmarks).
     #[must_use]
     pub fn with_program(self, program: PathBuf) -> Self {
-        self.changed(|shared| shared.program = program)
+        self.modified(|shared| shared.program = program)
     }
 
     /// Bounds of each runner's output log: bytes per segment, segments kept. 0 = the default (4 of 16 MiB).
     #[must_use]
     pub fn with_log_limits(self, segment_bytes: u64, segments: u32) -> Self {
-        self.changed(|shared| shared.log_limits = (segment_bytes, segments))
+        self.modified(|shared| shared.log_limits = (segment_bytes, segments))
     }
 
-    fn changed(self, change: impl FnOnce(&mut Shared)) -> Self {
+    fn modified(self, change: impl FnOnce(&mut Shared)) -> Self {
         let Shared { sockets, zygote, program, base, boot_id, log_limits } = &*self.shared;
         let mut shared = Shared {
             sockets: sockets.clone(),
@@ -150,19 +156,19 @@ impl Launcher {
     /// Starts one epoch in `dir`, which may exist if it is empty; returns when the command has been exec'd.
     ///
     /// # Errors
-    /// See [`StartError`]; only after [`StartError::Mute`] and [`StartError::Connect`] may something be running: the caller must then
-    /// adopt it.
+    /// See [`StartError`]. After [`StartError::Timeout`] or [`StartError::Connect`] the command may be running, so the caller must call
+    /// [`Self::adopt`].
     pub async fn start(&self, dir: &Path, spec: StartSpec) -> Result<Client, StartError> {
         let key = RunnerKey::new(&spec.runner, Epoch::from(&spec.epoch))?;
-        // First, since it decides in which control group the runner lives.
+        // Connect first: starting the zygote decides in which control group the runner will live.
         let zygote = self.shared.zygote.connect(&self.shared.program).await;
         let order = self.order(dir, &key, spec)?;
         match fs::DirBuilder::new().mode(0o700).create(dir) {
             Ok(()) => {}
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => refuse_used(dir)?,
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => check_unused(dir)?,
             Err(error) => return Err(StartError::Spawn(error)),
         }
-        let readiness = tokio::time::timeout(READY_TIMEOUT, self.shim(zygote, &key, &order)).await;
+        let readiness = tokio::time::timeout(READY_TIMEOUT, self.create_shim(zygote, &key, &order)).await;
         let readiness = readiness.map_err(|_| StartError::Mute)?.map_err(StartError::Spawn)?;
         if readiness.taken {
             return Err(StartError::Exists);
@@ -177,7 +183,7 @@ impl Launcher {
         if observation.state() == v1::RunnerState::Failed {
             return Err(StartError::Failed(Box::new(observation)));
         }
-        let socket_paths = vec![PathBuf::from(&order.socket), beside(Path::new(&order.dir))];
+        let socket_paths = vec![PathBuf::from(&order.socket), fallback_socket(Path::new(&order.dir))];
         Client::connect(socket_paths).await.map_err(StartError::Connect)
     }
 
@@ -192,7 +198,7 @@ impl Launcher {
         if socket.len() >= SOCKET_PATH_MAX {
             return Err(StartError::SocketPath { path: socket });
         }
-        // The shim keeps its working directory: the paths it is given must not depend on it.
+        // The shim has another working directory than the agent, so it needs absolute paths.
         let dir = std::path::absolute(dir).map_err(StartError::Spawn)?;
         Ok(Order {
             runner: spec.runner,
@@ -208,7 +214,7 @@ impl Launcher {
             no_stdin: spec.start.no_stdin,
             kill_grace_ms: u64::try_from(spec.kill_grace.as_millis()).unwrap_or(u64::MAX),
             boot_id: shared.boot_id.clone(),
-            fence: Some(self.host().order(&key.to_string(), &spec.start, spec.fence)),
+            fence: Some(self.host().fence_order(&key.to_string(), &spec.start, spec.fence)),
             log_segment_bytes: shared.log_limits.0,
             log_segments: shared.log_limits.1,
             lease: Some(spec.lease),
@@ -217,26 +223,26 @@ impl Launcher {
         })
     }
 
-    /// Starts the zygote before the first runner needs it. Without it the first start does.
+    /// Starts the zygote ahead of time; otherwise the first start would have to.
     pub async fn warm_up(&self) {
         drop(self.shared.zygote.connect(&self.shared.program).await);
     }
 
     /// Creates a shim and waits for its reply.
-    async fn shim(
+    async fn create_shim(
         &self,
         zygote: Option<UnixStream>,
         key: &RunnerKey,
         order: &Order,
     ) -> io::Result<Readiness> {
         match zygote {
-            Some(stream) => fork(stream, order).await,
+            Some(stream) => request_fork(stream, order).await,
             None => self.spawn(key, order).await,
         }
     }
 
-    /// No `pre_exec`, no uid change: the standard library then uses `posix_spawn`, which costs the same from a parent
-    /// of any size.
+    /// Spawns a shim without the zygote. This sets no `pre_exec` hook and no uid, so that the standard library uses `posix_spawn`,
+    /// whose cost does not depend on the size of this process.
     async fn spawn(&self, key: &RunnerKey, order: &Order) -> io::Result<Readiness> {
         let mut shim = tokio::process::Command::new(&self.shared.program)
             .arg0(COMMAND_NAME)
@@ -260,7 +266,7 @@ impl Launcher {
     }
 }
 
-async fn fork(mut zygote: UnixStream, order: &Order) -> io::Result<Readiness> {
+async fn request_fork(mut zygote: UnixStream, order: &Order) -> io::Result<Readiness> {
     let sent = zygote.write_all(&order.encode_to_vec()).await.and(zygote.shutdown().await);
     let mut bytes = Vec::new();
     let read = zygote.read_to_end(&mut bytes).await;
@@ -271,8 +277,8 @@ async fn fork(mut zygote: UnixStream, order: &Order) -> io::Result<Readiness> {
     Readiness::decode(bytes.as_slice()).map_err(io::Error::other)
 }
 
-/// A directory in which something was started already is not started again (P2).
-fn refuse_used(dir: &Path) -> Result<(), StartError> {
+/// Fails if a command was already started in `dir`: an epoch never starts twice (rule P2).
+fn check_unused(dir: &Path) -> Result<(), StartError> {
     let used = exit::read(dir).map_err(StartError::Spawn)?.is_some()
         || crate::shim::identity::Identity::read(dir).map_err(StartError::Spawn)?.is_some();
     if used { Err(StartError::Exists) } else { Ok(()) }

@@ -1,4 +1,5 @@
-//! Reads a runner's output from its files, whether or not a shim is running.
+//! Reads a runner's output from its log files, whether or not the runner is still running. The log is split into *segments*, each named
+//! by the offset of its first byte in the output. Bytes may be missing, because old segments are deleted and a full disk drops output.
 
 use std::collections::VecDeque;
 use std::io;
@@ -13,17 +14,17 @@ use crate::shim::log::reader::{LogReader, Piece};
 use crate::shim::log::{self, segments};
 use crate::shim::wire::Stream;
 
-/// Bytes in one message.
+/// The most output bytes in one message.
 const CHUNK_BYTES_MAX: usize = 32 * 1024;
 
-/// Messages in flight to a reader.
+/// The most messages queued for a reader.
 const CHUNKS_MAX: usize = 8;
 
-/// Poll interval for more output while following. Files give no wakeup without a watch of their own; users who want every keystroke
-/// immediately attach.
+/// The interval at which a followed log is polled for more output. That is simpler than watching the files, and users who need output
+/// without delay attach to the terminal.
 const FOLLOW_PAUSE: Duration = Duration::from_millis(50);
 
-/// Lines `tail_lines` may ask for; one offset is kept for each.
+/// The most lines that `tail_lines` may ask for; one offset is kept in memory for each.
 const TAIL_LINES_MAX: u64 = 10_000_000;
 
 /// Streams the recorded output of the runner in `dir`: all of it, or from the line or time the request names. With `follow` it continues
@@ -54,13 +55,13 @@ async fn stream(
     let log_dir = log::dir(&dir);
     let follow = request.follow;
     let mut source = blocking(move || {
-        let from = start(&log_dir, &request)?;
-        Ok(Source { reader: LogReader::new(&log_dir, from), told: 0 })
+        let from = start_offset(&log_dir, &request)?;
+        Ok(Source { reader: LogReader::new(&log_dir, from), missing_reported: 0 })
     })
     .await?;
     loop {
         // Checked before reading, so that all output recorded before the end is certain to be read.
-        let over = !follow || has_ended(&dir, ended.as_ref())?;
+        let is_last_pass = !follow || has_ended(&dir, ended.as_ref())?;
         loop {
             let (back, chunks) = blocking(move || {
                 let chunks = source.next()?;
@@ -77,8 +78,8 @@ async fn stream(
                 }
             }
         }
-        if over || source.reader.ended() {
-            let (offset, dropped_bytes) = (source.reader.next_offset(), source.untold());
+        if is_last_pass || source.reader.ended() {
+            let (offset, dropped_bytes) = (source.reader.next_offset(), source.take_unreported_missing());
             if dropped_bytes > 0 {
                 let rest = v1::ReadLogsResponse { offset, dropped_bytes, ..Default::default() };
                 drop(sender.send(Ok(rest)).await);
@@ -103,27 +104,27 @@ fn has_ended(dir: &Path, ended: Option<&watch::Receiver<bool>>) -> io::Result<bo
 /// A log that is being sent.
 struct Source {
     reader: LogReader,
-    /// Missing bytes that were already reported.
-    told: u64,
+    /// The number of missing bytes that have been reported to the reader.
+    missing_reported: u64,
 }
 
 impl Source {
-    /// Missing bytes that have not been reported yet.
-    fn untold(&mut self) -> u64 {
+    /// Returns the number of missing bytes that have not been reported yet, and counts them as reported.
+    fn take_unreported_missing(&mut self) -> u64 {
         let missing = self.reader.missing();
-        missing - std::mem::replace(&mut self.told, missing)
+        missing - std::mem::replace(&mut self.missing_reported, missing)
     }
 
     /// About one message's worth of the next output; empty when there is no more for now. A terminal writes in pieces of a few bytes,
     /// and each message costs several switches between threads and processes, so pieces are batched.
     fn next(&mut self) -> io::Result<Vec<v1::ReadLogsResponse>> {
         let mut chunks: Vec<(Piece, u64)> = Vec::new();
-        let mut room = CHUNK_BYTES_MAX;
-        while room > 0
-            && let Some(piece) = self.reader.read(room)?
+        let mut capacity = CHUNK_BYTES_MAX;
+        while capacity > 0
+            && let Some(piece) = self.reader.read(capacity)?
         {
-            room -= piece.data.len();
-            let dropped = self.untold();
+            capacity -= piece.data.len();
+            let dropped = self.take_unreported_missing();
             match chunks.last_mut() {
                 Some((last, _)) if dropped == 0 && last.stream == piece.stream => {
                     last.data.extend(piece.data)
@@ -146,7 +147,7 @@ fn response(piece: Piece, dropped_bytes: u64) -> v1::ReadLogsResponse {
 }
 
 /// The offset from which to read: the later one of what `tail_lines` and `since` name.
-fn start(log_dir: &Path, request: &v1::ReadLogsRequest) -> io::Result<u64> {
+fn start_offset(log_dir: &Path, request: &v1::ReadLogsRequest) -> io::Result<u64> {
     let tail = match request.tail_lines {
         Some(lines) => tail_offset(log_dir, lines.min(TAIL_LINES_MAX))?,
         None => 0,
@@ -204,8 +205,8 @@ fn newlines_between(
 /// The offset of the first output written at `since` (milliseconds since the Unix epoch) or later.
 fn since_offset(log_dir: &Path, since: u64) -> io::Result<u64> {
     let mut reader = LogReader::new(log_dir, 0);
-    // After the last older piece, not at the first newer one: output missing between them may be in the requested range, and is
-    // reported.
+    // Start after the last older piece, not at the first newer one. Output that is missing between them may be in the requested range,
+    // so it must be reported.
     let mut older_end = 0;
     while let Some(piece) = reader.read(CHUNK_BYTES_MAX)? {
         if piece.wall_ms >= since {
@@ -222,7 +223,7 @@ mod tests {
     use crate::shim::log::kind;
     use crate::shim::log::writer::{Limits, LogWriter};
 
-    fn written(text: &str) -> tempfile::TempDir {
+    fn log_with(text: &str) -> tempfile::TempDir {
         let dir = tempfile::tempdir().unwrap();
         let limits = Limits { segment_bytes: 64, segments: 1000 };
         let mut log = LogWriter::open(&log::dir(dir.path()), limits).unwrap();
@@ -234,7 +235,7 @@ mod tests {
     }
 
     fn tail(text: &str, lines: u64) -> String {
-        let dir = written(text);
+        let dir = log_with(text);
         let from = tail_offset(&log::dir(dir.path()), lines).unwrap();
         text[usize::try_from(from).unwrap()..].to_owned()
     }
@@ -255,9 +256,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn everything_comes_and_then_the_end() {
+    async fn all_output_is_sent_and_then_the_stream_ends() {
         let text: String = (0..500).map(|n| format!("line {n}\n")).collect();
-        let dir = written(&text);
+        let dir = log_with(&text);
         for follow in [false, true] {
             let request = v1::ReadLogsRequest { follow, ..Default::default() };
             let mut chunks = read_logs(dir.path(), request, None);
@@ -273,16 +274,16 @@ mod tests {
     }
 
     #[test]
-    fn time_in_the_future_shows_nothing_old() {
-        let dir = written("old\n");
+    fn a_since_time_in_the_future_skips_all_output() {
+        let dir = log_with("old\n");
         let log_dir = log::dir(dir.path());
         assert_eq!(since_offset(&log_dir, u64::MAX).unwrap(), 4);
         assert_eq!(since_offset(&log_dir, 1).unwrap(), 0);
     }
 
     #[tokio::test]
-    async fn what_was_rotated_away_since_that_time_is_named() {
-        let dir = written(&"line\n".repeat(100));
+    async fn output_rotated_away_after_the_since_time_is_reported_as_dropped() {
+        let dir = log_with(&"line\n".repeat(100));
         let log_dir = log::dir(dir.path());
         std::fs::remove_file(log::segment_path(&log_dir, 0)).unwrap();
         let request = v1::ReadLogsRequest { since_unix_ms: Some(1), ..Default::default() };

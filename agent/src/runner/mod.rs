@@ -1,6 +1,7 @@
-//! The agent's side of its shims: starts them, adopts them, talks to them, reads their logs.
+//! The agent's side of its shims. A *shim* is the process that owns one runner's terminal and outlives the agent. This module starts
+//! shims, *adopts* (takes over) those of an earlier agent process, sends them requests, and reads their logs.
 //!
-//! A runner's directory is the source of truth about it. All state here is also in a directory or behind a socket, so an agent that dies
+//! A runner's directory is the source of truth about it. All state here is also in that directory or in the shim, so an agent that dies
 //! loses nothing.
 
 mod adopt;
@@ -18,7 +19,7 @@ mod sweep;
 mod unresponsive;
 mod zygote;
 
-pub use adopt::{AdoptError, Adoption, forget, settle};
+pub use adopt::{AdoptError, Adoption, remove_dir, settle};
 pub use attach::Attachment;
 pub use client::{Client, ClientError};
 pub use dead_shim::DeadShim;

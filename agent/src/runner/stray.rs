@@ -1,5 +1,6 @@
-//! Recovers running shims of this host that the data directory does not know, as after restoring a backup: they get a directory again,
-//! and are then adopted like any other.
+//! Finds running shims of this host that are missing from the data directory, as after restoring it from a backup. A *shim* is the
+//! process that owns one runner's terminal and outlives the agent. Each gets a directory again, so that the agent can take it over like
+//! any other. A shim's `home` is the directory in which it was started and still writes its files.
 
 use std::io;
 use std::path::Path;
@@ -13,8 +14,9 @@ use crate::shim::fence::descendants::{Stat, descendants};
 use crate::shim::identity::Identity;
 
 impl Launcher {
-    /// Records every running shim of this host in `runners`. One that cannot be recorded is left alone.
-    pub fn take_back(&self, runners: &Path) {
+    /// Writes an identity file under the directory `runners` for every running shim of this host that has none. A shim for which that
+    /// fails keeps running.
+    pub fn recover_stray_shims(&self, runners: &Path) {
         for (pid, key, home) in home::shims() {
             let dir = runners.join(key.to_string());
             let known = home::is_same(&home, &dir) && matches!(Identity::read(&dir), Ok(Some(_)));
@@ -22,7 +24,7 @@ impl Launcher {
                 continue;
             }
             let Some(identity) = self.identify(pid, &key, &home, runners) else { continue };
-            match note(&dir, &identity) {
+            match write_identity(&dir, &identity) {
                 Ok(()) => info!(runner = %key, pid, "the shim is running, but its directory was missing"),
                 Err(error) => {
                     warn!(runner = %key, pid, %error, "the shim is running, but cannot be recorded")
@@ -31,7 +33,7 @@ impl Launcher {
         }
     }
 
-    /// The shim's identity, if it belongs to this host: another agent of this user has shims, too.
+    /// The shim's identity, if it belongs to this agent. The same user may run other agents with shims of their own.
     fn identify(&self, pid: i32, key: &RunnerKey, home: &Path, runners: &Path) -> Option<Identity> {
         let socket = self.socket(&key.to_string());
         if let Ok(Some(identity)) = Identity::read(home) {
@@ -52,7 +54,7 @@ impl Launcher {
     }
 }
 
-fn note(dir: &Path, identity: &Identity) -> io::Result<()> {
+fn write_identity(dir: &Path, identity: &Identity) -> io::Result<()> {
     std::fs::create_dir_all(dir)?;
     identity.write(dir)
 }

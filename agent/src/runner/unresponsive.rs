@@ -1,5 +1,6 @@
-//! Handles a shim that is running but unreachable: it is stopped, speaks another release's protocol, or its sockets were removed. Its
-//! runner keeps running, is shown as running, and on a stop request is ended without the shim's help.
+//! Handles a shim that is running but unreachable: it was suspended, it speaks another release's protocol, or its sockets were removed.
+//! A *shim* is the process that owns one runner's terminal and outlives the agent. The runner keeps running and is reported as running.
+//! A stop request ends it through signals.
 
 use std::io;
 use std::path::Path;
@@ -8,13 +9,13 @@ use rustix::process::Signal;
 use stratavore_proto::v1;
 
 use super::launch::Launcher;
-use super::sweep::signal_exactly;
+use super::sweep::signal_process;
 use crate::shim::identity::Identity;
 
-/// A shim's revision when its command runs: starting, then this.
+/// The revision number of a shim's `running` report; revision 1 is `starting`.
 const REV_RUNNING: u64 = 2;
 
-/// The observation derived from its directory.
+/// A `running` report built from the shim's identity file.
 pub(super) fn observation(identity: &Identity) -> v1::Observation {
     v1::Observation {
         runner: identity.runner.clone(),
@@ -29,14 +30,16 @@ pub(super) fn observation(identity: &Identity) -> v1::Observation {
 }
 
 impl Launcher {
-    /// Ends the epoch of `dir` without its shim's socket: TERM makes a shim stop its runner gracefully, and with `force` the shim is
-    /// killed, which ends the tree. False when no shim is running. [`Launcher::adopt`] reports the result.
+    /// Ends the runner in `dir` without using its shim's socket. SIGTERM makes the shim stop the runner gracefully; with `force` the
+    /// shim is killed, and the runner's processes with it. Returns false when no shim is running. [`Launcher::adopt`] reports the
+    /// result.
     ///
     /// # Errors
     /// When the directory cannot be read.
+    // RENAME: signal_shim
     pub fn end(&self, dir: &Path, force: bool) -> io::Result<bool> {
         let identity = Identity::read(dir)?.filter(|identity| identity.boot_id == self.boot_id());
         let signal = if force { Signal::KILL } else { Signal::TERM };
-        Ok(identity.is_some_and(|identity| signal_exactly(identity.pid, identity.start_ticks, signal)))
+        Ok(identity.is_some_and(|identity| signal_process(identity.pid, identity.start_ticks, signal)))
     }
 }

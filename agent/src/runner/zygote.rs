@@ -1,4 +1,6 @@
-//! The agent's side of its zygote (see `shim::zygote`): starts it when it is first needed, and again when it has died.
+//! The agent's side of its zygote (see `shim::zygote`): starts it when it is first needed, and again when it has died. The *zygote* is
+//! a small process that forks shims, which is faster than executing the binary again. A *shim* is the process that owns one runner's
+//! terminal and outlives the agent.
 
 use std::fs::DirBuilder;
 use std::io;
@@ -20,13 +22,13 @@ use super::host::Host;
 use crate::shim::identity::COMMAND_NAME;
 use crate::shim::zygote::{ARGUMENT, title};
 
-/// File name of the socket on which it takes orders, beside those of the shims.
+/// File name of the socket on which the zygote takes start requests. It is in the same directory as the shims' sockets.
 const SOCKET: &str = "zygote.sock";
 
-/// systemd starts a process within milliseconds; on a host that boots, well within this.
+/// systemd starts a process within milliseconds; this timeout allows for a host that is still booting.
 const SERVICE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Where systemd starts zygotes, each in a service of its own.
+/// A systemd socket unit that starts one zygote, in a service of its own, for each connection.
 #[derive(Debug, Clone)]
 pub(super) struct Service {
     pub(super) socket: PathBuf,
@@ -34,7 +36,7 @@ pub(super) struct Service {
     pub(super) scope: String,
 }
 
-/// Its stdin is held with it: the end of this process ends the zygote.
+/// A running zygote. Both variants hold its stdin open; the zygote exits when that closes, so it ends with the agent.
 #[derive(Debug)]
 enum Running {
     Child(Child),
@@ -42,7 +44,7 @@ enum Running {
 }
 
 impl Running {
-    fn lives(&mut self) -> bool {
+    fn is_alive(&mut self) -> bool {
         match self {
             Self::Child(child) => matches!(child.try_wait(), Ok(None)),
             // The zygote sends nothing more; the end of the stream means that it has exited.
@@ -59,13 +61,13 @@ impl Running {
 pub(super) struct Zygote {
     socket: PathBuf,
     service: Option<Service>,
-    /// What can be fenced and limited where it runs.
+    /// The cgroups and resource limits that are available where the zygote runs.
     host: RwLock<Arc<Host>>,
     running: Mutex<Option<Running>>,
 }
 
 impl Zygote {
-    /// For the agent whose sockets are in `sockets`; nothing runs yet.
+    /// Prepares a zygote whose socket will be in the directory `sockets`; it is not started yet.
     pub(super) fn new(sockets: &Path, host: Arc<Host>, service: Option<Service>) -> Self {
         Self { socket: sockets.join(SOCKET), service, host: RwLock::new(host), running: Mutex::new(None) }
     }
@@ -84,7 +86,7 @@ impl Zygote {
     pub(super) async fn connect(&self, program: &Path) -> Option<UnixStream> {
         let mut running = self.running.lock().await;
         // Its socket may have been removed with the directory that it is in.
-        if !running.as_mut().is_some_and(Running::lives) || !self.socket.exists() {
+        if !running.as_mut().is_some_and(Running::is_alive) || !self.socket.exists() {
             *running = None;
             match self.start(program).await {
                 Ok(started) => *running = Some(started),
@@ -99,11 +101,11 @@ impl Zygote {
 
     async fn start(&self, program: &Path) -> io::Result<Running> {
         if let Some(sockets) = self.socket.parent() {
-            // A logout may have emptied the directory that it was in.
+            // The directory is under `XDG_RUNTIME_DIR`, which is emptied when the user logs out.
             DirBuilder::new().recursive(true).mode(0o700).create(sockets)?;
         }
         if let Some(service) = &self.service {
-            match tokio::time::timeout(SERVICE_TIMEOUT, self.ask(service)).await {
+            match tokio::time::timeout(SERVICE_TIMEOUT, self.start_service(service)).await {
                 Ok(Ok(running)) => return Ok(running),
                 Ok(Err(error)) => {
                     warn!(%error, socket = %service.socket.display(), "systemd starts no service for runners; they run without limits");
@@ -116,22 +118,24 @@ impl Zygote {
         self.spawn(program)
     }
 
-    /// systemd starts it, in a control group in which limits can be set.
-    async fn ask(&self, service: &Service) -> io::Result<Running> {
+    /// Asks systemd to start the zygote, in a control group in which limits can be set.
+    async fn start_service(&self, service: &Service) -> io::Result<Running> {
         let mut stream = BufReader::new(UnixStream::connect(&service.socket).await?);
         stream.write_all(format!("{}\n", self.socket.display()).as_bytes()).await?;
         let mut line = String::new();
         stream.read_line(&mut line).await?;
-        let pid =
-            line.trim_end().parse().map_err(|_| io::Error::other("it has ended at once; see its log"))?;
+        let pid = line
+            .trim_end()
+            .parse()
+            .map_err(|_| io::Error::other("the service exited at once; see its log"))?;
         *self.host.write().unwrap_or_else(PoisonError::into_inner) =
             Arc::new(Host::delegated(&service.scope, pid));
         Ok(Running::Service(stream))
     }
 
-    /// The socket listens before the process exists, so the first order need not wait for it.
+    /// Starts the zygote as a child process. Its socket is bound first, so a start request need not wait for the process.
     fn spawn(&self, program: &Path) -> io::Result<Running> {
-        // One agent per directory, so an existing socket of that name is stale.
+        // Only this agent uses the directory, so an existing socket of that name is stale.
         drop(std::fs::remove_file(&self.socket));
         let listener = UnixListener::bind(&self.socket)?;
         let child = Command::new(program)

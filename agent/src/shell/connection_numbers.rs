@@ -1,11 +1,13 @@
-//! Handles connection numbers that are already used. The cluster refuses one that is not the newest (P14); after the agent's directory
-//! is restored, its next numbers have all been used before.
+//! Recovers from a reused connection number. The agent numbers its connections to the cluster, and the cluster refuses one whose number
+//! is not the highest that it has seen from this host (rule P14 in docs/protocol.md). After the agent's data directory is restored from
+//! a backup, its next numbers have all been used before.
 
 use stratavore_proto::v1;
 
-/// The highest number that the cluster has seen, if that is why it refuses a hello; else 0. Nodes of the first release report it only at
-/// the end of their message.
+/// The highest number that the cluster has seen, if that is why it refused the connection; else 0. The number is parsed from the end of
+/// the message, because nodes of the first release report it only there.
 #[must_use]
+// RENAME: highest_used_connection
 pub fn used_connection(refused: &v1::Refused) -> u64 {
     let last = refused.message.rsplit(' ').next().filter(|_| refused.code == "stale_connection");
     last.and_then(|number| number.parse().ok()).unwrap_or(0)
@@ -16,7 +18,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn p14_a_refusal_names_the_number_to_go_on_from() {
+    fn p14_a_refusal_names_the_highest_used_connection_number() {
         let message = "connection 3 is not the newest, 17".to_owned();
         let stale = v1::Refused { code: "stale_connection".into(), message, ..Default::default() };
         assert_eq!(used_connection(&stale), 17);

@@ -1,5 +1,8 @@
-//! Delivers deadlines to shims: the newest desired value per runner, one request in flight per runner, so that an earlier one can never
-//! arrive after a later one.
+//! Delivers deadlines to shims. A *shim* is the process that owns one runner's terminal and outlives the agent. It kills the runner at
+//! its deadline unless it gets a later one.
+//!
+//! Only the newest deadline of each runner is kept, and each runner has at most one request in flight, so an older request can never
+//! arrive after a newer one.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -14,37 +17,37 @@ use crate::runner::ClientError;
 use crate::shim::wire;
 use crate::supervisor::{Deadline, RunnerEvent, ShimLease, Terms};
 
-/// What the core wants a shim to hold.
+/// A deadline to send to a shim. The shim accepts one that is earlier than its current one only with `lower`.
 #[derive(Debug, Clone, Copy)]
 pub struct WantedDeadline {
     pub deadline: Deadline,
     pub lower: bool,
 }
 
-/// Desired deadlines by runner; a key without a value has a request in flight.
+/// The deadlines to send, by runner. A runner has an entry while a delivery task runs for it; the value is the next deadline to send.
 #[derive(Debug, Default)]
 pub struct Deadlines {
     wanted: Mutex<BTreeMap<RunnerKey, Option<WantedDeadline>>>,
 }
 
 impl Deadlines {
-    /// Records a desired deadline; true when it must be delivered now: no request to that shim is in flight.
+    /// Queues a deadline. Returns true if the caller must start a delivery task, because none is running for this runner.
     pub fn want(&self, key: &RunnerKey, deadline: Deadline, lower: bool) -> bool {
         match self.lock().entry(key.clone()) {
-            Entry::Vacant(place) => {
-                place.insert(Some(WantedDeadline { deadline, lower }));
+            Entry::Vacant(slot) => {
+                slot.insert(Some(WantedDeadline { deadline, lower }));
                 true
             }
-            Entry::Occupied(mut place) => {
-                // A lowering that has not been sent yet is merged into the newer request.
-                let lower = lower || place.get().is_some_and(|before| before.lower);
-                place.insert(Some(WantedDeadline { deadline, lower }));
+            Entry::Occupied(mut slot) => {
+                // If the replaced request had `lower` set, the new one inherits it.
+                let lower = lower || slot.get().is_some_and(|before| before.lower);
+                slot.insert(Some(WantedDeadline { deadline, lower }));
                 false
             }
         }
     }
 
-    /// The next desired deadline; without one the key is free again.
+    /// Takes the next deadline to send. `None` means that the delivery task must end.
     pub fn next(&self, key: &RunnerKey) -> Option<WantedDeadline> {
         let mut wanted = self.lock();
         let next = wanted.get_mut(key).and_then(Option::take);
@@ -59,26 +62,26 @@ impl Deadlines {
     }
 }
 
-/// Delivers until there is no newer desired deadline; reports the shim's lease.
+/// The delivery task: sends queued deadlines until there is none left, and reports each answer to the supervisor.
 pub(super) async fn deliver(context: Arc<Context>, key: RunnerKey) {
     while let Some(next) = context.deadlines.next(&key) {
         let Some(client) = context.registry.client(&key) else { continue };
         let answer = client.set_lease(next.deadline.to_wire(), next.lower).await;
         let leased = match answer {
-            Ok(lease) => Some(held(Some(lease))),
-            // The runner's end, or its adoption, reports the rest.
+            Ok(lease) => Some(shim_lease(Some(lease))),
+            // The task that watches this runner reports that the shim is gone.
             Err(ClientError::Gone) => None,
             Err(error) => {
-                warn!(runner = %key, error = chain(&error), "the shim did not take its deadline; it keeps the one before");
+                warn!(runner = %key, error = chain(&error), "the shim did not accept its new deadline and keeps the previous one");
                 None
             }
         };
-        context.tell(&key, RunnerEvent::Leased(leased)).await;
+        context.send_event(&key, RunnerEvent::Leased(leased)).await;
     }
 }
 
-/// A shim that does not support deadlines keeps running without contact: `keep`.
-pub(super) fn held(lease: Option<wire::Lease>) -> ShimLease {
+/// Converts a shim's answer. A shim that is too old to support deadlines has no lease, and counts as one that keeps its runner running.
+pub(super) fn shim_lease(lease: Option<wire::Lease>) -> ShimLease {
     let lease = lease.unwrap_or(wire::Lease { deadline_ns: 0, keep: true, hold_ms: 0 });
     let terms = Terms { keep: lease.keep, hold_ms: lease.hold_ms };
     ShimLease { deadline: Deadline::from_wire(lease.deadline_ns), terms }

@@ -1,4 +1,6 @@
-//! Executes the core's effects.
+//! Executes the core's effects. The *core* makes the agent's decisions without I/O, and the *shell* does the I/O for it. Disk writes
+//! are queued in `ops` for the next batch, and each request to a *shim* (the process that owns a runner's terminal) gets a task. The
+//! *link* is the connection to a node.
 
 use std::sync::Arc;
 
@@ -13,23 +15,26 @@ use crate::ledger::Op;
 use crate::supervisor::Effect;
 
 impl Shell {
-    /// Follows every shim that adoption found, and keeps checking the directories whose state is still open.
-    pub(super) fn watch_adopted(&mut self, open: Vec<RunnerKey>) {
+    /// Starts a task for every running shim that was found at startup, and for each directory in `unresolved`, whose state is not known
+    /// yet.
+    pub(super) fn watch_adopted(&mut self, unresolved: Vec<RunnerKey>) {
         for (key, client) in self.context.registry.all() {
-            self.tasks.spawn(runner::follow(Arc::clone(&self.context), key, client));
+            self.tasks.spawn(runner::relay_reports(Arc::clone(&self.context), key, client));
         }
-        for key in open {
+        for key in unresolved {
             self.tasks.spawn(runner::readopt(Arc::clone(&self.context), key));
         }
     }
 
-    /// Carries out all effects, in order; none of them waits here.
+    /// Carries out all pending effects in order, without blocking.
     pub(super) fn execute(&mut self) {
         for effect in std::mem::take(&mut self.out) {
             let context = || Arc::clone(&self.context);
             match effect {
-                Effect::Intend { keys, seen } => self.ops.push(Op::Intend { keys, seen }),
-                Effect::Conclude { key, state, reason } => self.ops.push(Op::Conclude { key, state, reason }),
+                Effect::Intend { keys, seen } => self.ops.push(Op::RecordIntents { keys, seen }),
+                Effect::Conclude { key, state, reason } => {
+                    self.ops.push(Op::EndUnstarted { key, state, reason })
+                }
                 Effect::Discard { key } => self.ops.push(Op::Discard { key }),
                 Effect::Spawn { key, start, deadline } => {
                     self.tasks.spawn(runner::start(context(), key, *start, deadline));
@@ -43,23 +48,23 @@ impl Shell {
                     self.tasks.spawn(runner::stop(context(), key, force, reason));
                 }
                 Effect::Reap { key } => {
-                    self.tasks.spawn(runner::reap(context(), key));
+                    self.tasks.spawn(runner::dismiss_shim(context(), key));
                 }
                 Effect::Recall { key } => {
-                    self.tasks.spawn(runner::recall(context(), key));
+                    self.tasks.spawn(runner::reread_exit(context(), key));
                 }
                 Effect::Send(message) => self.send(*message),
                 Effect::ReportLoad => self.report_load(),
                 Effect::Move(request) => {
-                    // One request in flight is enough.
-                    let _full = self.move_on.try_send(request);
+                    // If the queue is full, a failover has been requested already.
+                    let _full = self.failover_requests.try_send(request);
                 }
                 Effect::Finish(finish) => self.finish = Some(finish),
             }
         }
     }
 
-    /// Periodic messages only: when the link is full, the next period sends it again.
+    /// Sends a periodic message, or drops it if the link's queue is full: the next period sends a new one.
     fn send(&mut self, message: Message) {
         let Some(link) = &self.link else { return };
         if link.sender.try_send(v1::AgentMessage { message: Some(message) }).is_err() {

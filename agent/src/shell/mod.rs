@@ -1,7 +1,10 @@
-//! Runs the core: one task owns it, feeds it and executes its effects.
+//! The *shell*: one task that owns the *core* (the agent's I/O-free decision logic in `crate::supervisor`), feeds it inputs and
+//! executes its effects.
 //!
-//! Nothing here makes decisions. The ledger writes files in batches on a blocking thread; one task per runner talks to its shim; the
-//! link is a bounded channel that is filled only when it has capacity.
+//! Nothing here makes decisions. The [`Ledger`] writes the agent's files in batches on a blocking thread. One task per runner talks to
+//! its *shim*, the process that owns its terminal. The *link* is the connection to a node; the shell sees it as a bounded channel and
+//! sends reports only when that has capacity. The agent opens each connection with a *hello* message, and the node accepts it with a
+//! *welcome*.
 
 pub(crate) mod connection_numbers;
 pub(crate) mod deadlines;
@@ -14,8 +17,8 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use stratavore_proto::v1;
-use stratavore_proto::v1::agent_message::Message as Up;
-use stratavore_proto::v1::node_message::Message as Down;
+use stratavore_proto::v1::agent_message::Message as ToNode;
+use stratavore_proto::v1::node_message::Message as FromNode;
 use stratavore_settings::chain;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinHandle, JoinSet};
@@ -26,7 +29,7 @@ use tracing::{error, warn};
 use crate::clock;
 use crate::dismiss::dismiss;
 use crate::epoch::RunnerKey;
-use crate::ledger::{Done, Ledger, Op};
+use crate::ledger::{BatchResult, Ledger, Op};
 use crate::registry::Registry;
 use crate::runner::Launcher;
 use crate::sessions::Sessions;
@@ -35,71 +38,75 @@ use pause_detector::PauseDetector;
 
 use crate::supervisor::{self, Core, Effect, Finish, LinkEvent, Move, RunnerEvent};
 
-/// Inputs that may queue for the shell. Senders wait beyond it; each runner has at most one event in flight.
+/// The capacity of the shell's input queue. Senders wait when it is full; each runner has at most one event in flight.
 pub(crate) const INPUTS_MAX: usize = 1024;
 
-/// Inputs taken before effects are carried out, so that one frame and one fdatasync serve many.
+/// The most inputs that are handled before their effects are executed, so that one frame and one fdatasync serve many.
 const INPUTS_PER_TURN: usize = 256;
 
 /// How often the disk is checked, and operations that could not be written are retried.
 const DISK_PERIOD: Duration = Duration::from_secs(5);
 
-/// How many shims are dismissed concurrently, and how long all of them get: each answers within milliseconds, or its client times out.
-const REAPS_MAX: usize = 32;
-const END_TIMEOUT: Duration = Duration::from_secs(15);
+/// How many shims are told to exit concurrently when the agent ends, and the time limit for all of them. Each answers within
+/// milliseconds, or its request times out.
+const DISMISSALS_MAX: usize = 32;
+const DISMISS_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How long there must be no start request before a directory is prepared: the time in which a shim starts its command.
-const RESTOCK_PAUSE: Duration = Duration::from_millis(4);
+/// The delay after a batch before a spare runner directory is created. A shim starts its command within this time, and should not
+/// compete for the disk.
+const REFILL_DELAY: Duration = Duration::from_millis(4);
 
-/// Longest sleep; only a bound for the timer's arithmetic.
+/// The longest sleep; it only keeps the timer's arithmetic from overflowing.
 const SLEEP_MAX: Duration = Duration::from_secs(3600);
 
-/// Everything that can happen to the agent.
+/// An input to the shell. A `serial`, also the `u64` of `Message` and `LinkDown`, is the number of the link that the input is about.
 #[derive(Debug)]
 pub(crate) enum Input {
     Runner(RunnerKey, RunnerEvent),
     /// A link is being established: build its hello.
     Hello(oneshot::Sender<v1::Hello>),
-    /// The gateway's welcome must be checked before it is followed.
-    Check(Box<v1::Welcome>, oneshot::Sender<Result<(), String>>),
-    /// A new link is tested with a renewal under the host epoch of its welcome; none if that is not the current epoch.
+    /// Check whether the agent may use the node that sent this welcome.
+    CheckWelcome(Box<v1::Welcome>, oneshot::Sender<Result<(), String>>),
+    /// Build a lease renewal with which to test a new link. The reply is `None` if the host's lease belongs to another *host epoch*
+    /// (admission of the host to the cluster) than the one given.
     Renewal(Option<v1::Epoch>, oneshot::Sender<Option<v1::Renewal>>),
-    Up {
+    LinkUp {
         serial: u64,
         welcome: Box<v1::Welcome>,
         sender: mpsc::Sender<v1::AgentMessage>,
     },
-    Message(u64, Down),
-    Down(u64),
+    Message(u64, FromNode),
+    LinkDown(u64),
     /// Every node refuses this host's key.
     Revoked,
-    /// Stop every runner, then end.
+    /// Stop every runner, then exit.
     Halt(Finish),
-    /// The shim of an acknowledged end is gone.
-    Reaped(RunnerKey),
-    /// A settled directory is gone.
-    Forgotten(RunnerKey),
+    /// The shim of a runner whose end the cluster has acknowledged has exited.
+    ShimExited(RunnerKey),
+    /// The directory of such a runner was removed.
+    DirectoryRemoved(RunnerKey),
 }
 
-/// What the shell needs besides its core.
+/// The arguments of [`Shell::new`].
 #[derive(Debug)]
 pub(crate) struct ShellParts {
     pub(crate) core: Core,
-    /// Directories to keep checking.
-    pub(crate) open: Vec<RunnerKey>,
+    /// The runner directories whose state is still unknown, or whose shim is unreachable.
+    pub(crate) unresolved: Vec<RunnerKey>,
     pub(crate) ledger: Ledger,
     pub(crate) launcher: Launcher,
     pub(crate) registry: Arc<Registry>,
     pub(crate) sessions: Arc<Sessions>,
-    /// Asks the link for another node.
-    pub(crate) move_on: mpsc::Sender<Move>,
+    /// Requests a failover to another node.
+    pub(crate) failover_requests: mpsc::Sender<Move>,
 }
 
 /// How the shell ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ending {
-    /// Told to exit; runners keep running.
-    Left,
+    /// The agent was told to exit; its runners keep running.
+    RunnersKept,
+    /// The agent stopped all of its runners.
     Finished(Finish),
 }
 
@@ -114,29 +121,32 @@ struct Link {
 #[derive(Debug)]
 pub(crate) struct Shell {
     core: Core,
-    open: Vec<RunnerKey>,
+    unresolved: Vec<RunnerKey>,
     out: Vec<Effect>,
-    /// Absent while a batch runs.
+    /// `None` while a batch runs on the blocking thread.
     ledger: Option<Ledger>,
-    batch: Option<JoinHandle<(Ledger, Done)>>,
+    batch: Option<JoinHandle<(Ledger, BatchResult)>>,
+    /// The writes for the next batch.
     ops: Vec<Op>,
-    again: Vec<Op>,
+    /// Failed writes, which are retried at the next disk check.
+    retries: Vec<Op>,
+    /// Requests for a hello that wait until a new connection number is on disk.
     hellos: Vec<oneshot::Sender<v1::Hello>>,
     context: Arc<runner::Context>,
-    move_on: mpsc::Sender<Move>,
+    failover_requests: mpsc::Sender<Move>,
     link: Option<Link>,
     tasks: JoinSet<()>,
     disk_full: bool,
-    /// When the next directory is prepared.
-    restock: Option<Instant>,
+    /// When the next spare runner directory is created.
+    refill_at: Option<Instant>,
     finish: Option<Finish>,
     pause_detector: PauseDetector,
-    /// The highest connection number that a refusal has named.
-    used: u64,
+    /// The highest connection number that the cluster has refused as already used.
+    highest_used: u64,
 }
 
 impl Shell {
-    /// A shell and the sender of its inputs.
+    /// Creates a shell and both ends of its input queue.
     pub(crate) fn new(parts: ShellParts) -> (Self, mpsc::Sender<Input>, mpsc::Receiver<Input>) {
         let (sender, inputs) = mpsc::channel(INPUTS_MAX);
         let context = runner::Context {
@@ -145,43 +155,43 @@ impl Shell {
             sessions: parts.sessions,
             inputs: sender.clone(),
             deadlines: deadlines::Deadlines::default(),
-            stops: runner::Stops::default(),
+            stops: runner::PendingStops::default(),
         };
         let shell = Self {
             pause_detector: PauseDetector::new(&context.registry),
-            used: 0,
+            highest_used: 0,
             core: parts.core,
-            open: parts.open,
+            unresolved: parts.unresolved,
             out: Vec::new(),
             ledger: Some(parts.ledger),
             batch: None,
             ops: Vec::new(),
-            again: Vec::new(),
+            retries: Vec::new(),
             hellos: Vec::new(),
             context: Arc::new(context),
-            move_on: parts.move_on,
+            failover_requests: parts.failover_requests,
             link: None,
             tasks: JoinSet::new(),
             disk_full: false,
-            restock: None,
+            refill_at: None,
             finish: None,
         };
         (shell, sender, inputs)
     }
 
-    /// Runs until `leave` or until nothing is left to supervise. Dropping the future at any point loses nothing that
-    /// the directory does not have.
-    pub(crate) async fn run(mut self, mut inputs: mpsc::Receiver<Input>, leave: CancellationToken) -> Ending {
-        let open = std::mem::take(&mut self.open);
-        self.watch_adopted(open);
+    /// Runs until `exit` is cancelled, or until a halt has stopped every runner. The future may be dropped at any point: all that
+    /// matters is on disk.
+    pub(crate) async fn run(mut self, mut inputs: mpsc::Receiver<Input>, exit: CancellationToken) -> Ending {
+        let unresolved = std::mem::take(&mut self.unresolved);
+        self.watch_adopted(unresolved);
         let mut disk = tokio::time::interval(DISK_PERIOD);
         disk.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             let sleep = clock::until(self.core.next_tick_ns()).min(SLEEP_MAX);
             tokio::select! {
                 Some(input) = inputs.recv() => self.on_inputs(input, &mut inputs),
-                done = finished(&mut self.batch) => self.on_batch(done),
-                alive = room(self.link.as_ref()), if self.core.has_reports() => {
+                done = batch_result(&mut self.batch) => self.on_batch(done),
+                alive = wait_for_capacity(self.link.as_ref()), if self.core.has_reports() => {
                     if alive { self.report() } else { self.lose_link() }
                 }
                 () = tokio::time::sleep(sleep) => {
@@ -189,24 +199,24 @@ impl Shell {
                 }
                 _ = disk.tick() => {
                     self.ops.push(Op::CheckDisk);
-                    self.ops.append(&mut self.again);
+                    self.ops.append(&mut self.retries);
                 }
-                () = at(self.restock) => {
-                    self.restock = None;
+                () = sleep_until_some(self.refill_at) => {
+                    self.refill_at = None;
                     self.ops.push(Op::RefillDirPool);
                 }
                 () = self.pause_detector.clock_set() => {
-                    self.pause_detector.look(&self.context.launcher, &self.context.registry);
+                    self.pause_detector.on_clock_set(&self.context.launcher, &self.context.registry);
                 }
                 Some(ended) = self.tasks.join_next() => if let Err(error) = ended {
                     error!(%error, "a task of a runner failed");
                 },
-                () = leave.cancelled() => return self.leave().await,
+                () = exit.cancelled() => return self.flush_writes().await,
             }
             self.execute();
             self.start_batch();
             if let Some(finish) = self.finish {
-                return self.end(finish).await;
+                return self.dismiss_shims_and_flush(finish).await;
             }
         }
     }
@@ -227,22 +237,22 @@ impl Shell {
             Input::Runner(key, event) => supervisor::on_runner(&mut self.core, &key, event, &mut self.out),
             Input::Hello(reply) => {
                 self.hellos.push(reply);
-                self.ops.push(Op::NextConnection { above: self.used });
+                self.ops.push(Op::NextConnection { above: self.highest_used });
             }
-            Input::Check(welcome, reply) => {
+            Input::CheckWelcome(welcome, reply) => {
                 let _gone = reply.send(self.core.check_welcome(&welcome));
             }
             Input::Renewal(host_epoch, reply) => {
                 let renewal = self.core.renewal(now_ns);
                 let _gone = reply.send(renewal.filter(|renewal| renewal.host_epoch == host_epoch));
             }
-            Input::Up { serial, welcome, sender } => {
+            Input::LinkUp { serial, welcome, sender } => {
                 self.link = Some(Link { serial, sender });
                 supervisor::on_link(&mut self.core, LinkEvent::Up(welcome), now_ns, &mut self.out);
             }
             Input::Message(serial, message) if self.is_current(serial) => {
-                if let Down::Grant(v1::Grant { renewal: Some(renewal), .. }) = &message {
-                    self.pause_detector.answered(
+                if let FromNode::Grant(v1::Grant { renewal: Some(renewal), .. }) = &message {
+                    self.pause_detector.on_grant(
                         renewal.b0_ns,
                         &self.context.launcher,
                         &self.context.registry,
@@ -250,29 +260,29 @@ impl Shell {
                 }
                 supervisor::on_message(&mut self.core, message, now_ns, &mut self.out);
             }
-            // Before a link is up the only message is a refusal; it concerns no link.
-            Input::Message(_, refused @ Down::Refused(_)) => {
-                if let Down::Refused(refused) = &refused {
-                    self.used = self.used.max(used_connection(refused));
+            // A refusal can arrive in place of a welcome, so it counts even though its link is not the current one.
+            Input::Message(_, refused @ FromNode::Refused(_)) => {
+                if let FromNode::Refused(refused) = &refused {
+                    self.highest_used = self.highest_used.max(used_connection(refused));
                 }
                 supervisor::on_message(&mut self.core, refused, now_ns, &mut self.out);
             }
-            Input::Down(serial) if self.is_current(serial) => self.lose_link(),
-            Input::Message(..) | Input::Down(_) => {}
+            Input::LinkDown(serial) if self.is_current(serial) => self.lose_link(),
+            Input::Message(..) | Input::LinkDown(_) => {}
             Input::Revoked => supervisor::on_link(&mut self.core, LinkEvent::Revoked, now_ns, &mut self.out),
             Input::Halt(finish) => {
                 supervisor::on_halt(&mut self.core, finish, finish.reason(), &mut self.out);
             }
-            Input::Reaped(key) => self.ops.push(Op::Acknowledge { key }),
-            Input::Forgotten(key) => self.core.forget_settled(&key),
+            Input::ShimExited(key) => self.ops.push(Op::Acknowledge { key }),
+            Input::DirectoryRemoved(key) => self.core.forget_settled(&key),
         }
     }
 
-    /// Only this task fills the link, so the capacity seen earlier is still there.
+    /// Sends one frame of reports, if the link still has capacity.
     fn report(&mut self) {
         let Some(permit) = self.link.as_ref().and_then(|link| link.sender.try_reserve().ok()) else { return };
         if let Some(observed) = self.core.take_observed() {
-            permit.send(v1::AgentMessage { message: Some(Up::Observed(observed)) });
+            permit.send(v1::AgentMessage { message: Some(ToNode::Observed(observed)) });
         }
     }
 
@@ -298,10 +308,10 @@ impl Shell {
         }
     }
 
-    fn on_batch(&mut self, (ledger, done): (Ledger, Done)) {
+    fn on_batch(&mut self, (ledger, done): (Ledger, BatchResult)) {
         self.ledger = Some(ledger);
-        self.restock = (done.dir_pool_low && !self.disk_full).then(|| Instant::now() + RESTOCK_PAUSE);
-        self.again.extend(done.again);
+        self.refill_at = (done.dir_pool_low && !self.disk_full).then(|| Instant::now() + REFILL_DELAY);
+        self.retries.extend(done.retries);
         if let Some(full) = done.disk_full.filter(|full| *full != self.disk_full) {
             self.disk_full = full;
             supervisor::on_disk(&mut self.core, full, &mut self.out);
@@ -316,7 +326,7 @@ impl Shell {
                 }
             }
             Some(Err(error)) => {
-                // Without its reply the link tries again later.
+                // Dropping the reply channels makes the link try again later.
                 error!(%error, "the connection counter cannot be made durable; the link waits");
                 self.hellos.clear();
             }
@@ -324,8 +334,8 @@ impl Shell {
         }
     }
 
-    /// Leaves every runner to its shim; pending decisions are written first.
-    async fn leave(&mut self) -> Ending {
+    /// Prepares to exit with the runners still running: finishes the pending writes.
+    async fn flush_writes(&mut self) -> Ending {
         if let Some(batch) = self.batch.take() {
             match batch.await {
                 Ok((ledger, _)) => self.ledger = Some(ledger),
@@ -338,40 +348,41 @@ impl Shell {
                 error!(%error, "the last write failed");
             }
         }
-        Ending::Left
+        Ending::RunnersKept
     }
 
-    /// Every runner has ended: their records are on disk, so the shims may exit too, acknowledged or not.
-    async fn end(&mut self, finish: Finish) -> Ending {
-        let reaps = self.context.registry.drain().into_iter().map(|(key, client)| async move {
+    /// Prepares to exit after every runner has ended. Their exit records are on disk, so the shims may exit too, even if the cluster
+    /// has not acknowledged the ends.
+    async fn dismiss_shims_and_flush(&mut self, finish: Finish) -> Ending {
+        let dismissals = self.context.registry.drain().into_iter().map(|(key, client)| async move {
             if let Err(error) = dismiss(client).await {
                 warn!(runner = %key, error = chain(&error), "an ended runner's shim does not exit");
             }
         });
         let all = async {
-            futures::stream::iter(reaps).buffer_unordered(REAPS_MAX).collect::<()>().await;
+            futures::stream::iter(dismissals).buffer_unordered(DISMISSALS_MAX).collect::<()>().await;
             while self.tasks.join_next().await.is_some() {}
         };
-        if tokio::time::timeout(END_TIMEOUT, all).await.is_err() {
+        if tokio::time::timeout(DISMISS_TIMEOUT, all).await.is_err() {
             warn!("not every shim of an ended runner has exited; `stop --runners` finds the rest");
         }
-        self.leave().await;
+        self.flush_writes().await;
         Ending::Finished(finish)
     }
 }
 
-async fn finished(batch: &mut Option<JoinHandle<(Ledger, Done)>>) -> (Ledger, Done) {
+async fn batch_result(batch: &mut Option<JoinHandle<(Ledger, BatchResult)>>) -> (Ledger, BatchResult) {
     let Some(handle) = batch else { return std::future::pending().await };
     let result = handle.await;
     *batch = None;
     match result {
         Ok(done) => done,
-        // A panic in the ledger leaves files in an unknown state: the process supervisor restarts the agent.
+        // A panic in the ledger leaves files in an unknown state, so the agent crashes and its service manager restarts it.
         Err(error) => std::panic::resume_unwind(error.into_panic()),
     }
 }
 
-async fn at(time: Option<Instant>) {
+async fn sleep_until_some(time: Option<Instant>) {
     match time {
         Some(time) => tokio::time::sleep_until(time).await,
         None => std::future::pending().await,
@@ -379,7 +390,7 @@ async fn at(time: Option<Instant>) {
 }
 
 /// Waits for capacity for one frame on the link; false when the link has died.
-async fn room(link: Option<&Link>) -> bool {
+async fn wait_for_capacity(link: Option<&Link>) -> bool {
     match link {
         Some(link) => link.sender.reserve().await.is_ok(),
         None => std::future::pending().await,

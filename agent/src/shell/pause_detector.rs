@@ -1,7 +1,9 @@
-//! Detects that the machine itself was paused, which none of its clocks can show: a paused virtual machine's clocks stop too, and its
-//! runners may have been started elsewhere meanwhile (P12). The wall clock reveals it when it is set again: it jumps ahead of the time
-//! since boot. Runners that may have been replaced are then frozen until a node has answered, or until their shims end them at their
-//! deadline. Nothing is killed for this, since setting a clock for any other reason looks the same.
+//! Detects that this host is a virtual machine that was paused. Its monotonic clocks stop during a pause, so its runners miss their
+//! deadlines and may have been started elsewhere meanwhile (rule P12 in docs/protocol.md). The pause shows only when the wall clock is
+//! corrected afterwards and jumps ahead of the time since boot.
+//!
+//! Runners that may have been replaced are then frozen until a node answers a new lease renewal, or until they are killed at their
+//! deadline. Nothing is killed for the jump alone, since setting the clock for any other reason looks the same.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -17,10 +19,11 @@ use crate::clock;
 use crate::registry::Registry;
 use crate::runner::Launcher;
 
-/// Corrections of a clock that runs are smaller; a pause that matters is longer, since no lease is that short.
+/// The smallest jump that counts as a pause. Ordinary clock corrections are smaller, and a shorter pause does not matter, since every
+/// lease is longer.
 const JUMP_MS: i64 = 5000;
 
-/// Exists while runners are frozen, so that a new agent can thaw the runners that the previous one froze.
+/// A file in the data directory that exists while runners are frozen, so that a new agent can thaw those that the previous one froze.
 const MARKER: &str = "held-still";
 
 /// Whether runners are frozen, and since when.
@@ -28,12 +31,12 @@ const MARKER: &str = "held-still";
 struct Pause {
     /// Wall clock minus time since boot.
     ahead_ms: i64,
-    /// CLOCK_BOOTTIME; a grant that answers a later renewal ends it.
+    /// When the runners were frozen, in ns of CLOCK_BOOTTIME. The answer to a renewal that was sent after this thaws them.
     since_ns: Option<u64>,
 }
 
 impl Pause {
-    /// The clock was set; true when runners must be frozen from now on.
+    /// Records that the clock was set; returns true if runners must be frozen now.
     fn clock_set(&mut self, ahead_ms: i64, now_ns: u64) -> bool {
         let jump_ms = ahead_ms - std::mem::replace(&mut self.ahead_ms, ahead_ms);
         if jump_ms < JUMP_MS {
@@ -43,13 +46,13 @@ impl Pause {
         true
     }
 
-    /// A node has answered the renewal of `sent_ns`; true when runners may resume.
-    fn answered(&mut self, sent_ns: u64) -> bool {
-        let over = self.since_ns.is_some_and(|since_ns| sent_ns >= since_ns);
-        if over {
+    /// Records that a node has answered the renewal sent at `sent_ns`; returns true if runners must be thawed now.
+    fn on_grant(&mut self, sent_ns: u64) -> bool {
+        let thaw = self.since_ns.is_some_and(|since_ns| sent_ns >= since_ns);
+        if thaw {
             self.since_ns = None;
         }
-        over
+        thaw
     }
 }
 
@@ -86,8 +89,8 @@ impl PauseDetector {
         }
     }
 
-    /// After [`Self::clock_set`].
-    pub(super) fn look(&mut self, launcher: &Launcher, registry: &Registry) {
+    /// Freezes the runners if the clock has jumped ahead. Call this after [`Self::clock_set`] has returned.
+    pub(super) fn on_clock_set(&mut self, launcher: &Launcher, registry: &Registry) {
         if self.pause.clock_set(ahead_ms(), clock::boottime_ns()) {
             warn!(
                 "the clock jumped ahead: if this machine was paused, its runners may have been replaced; they are frozen until a node answers"
@@ -95,28 +98,28 @@ impl PauseDetector {
             if let Err(error) = std::fs::write(&self.marker, "") {
                 warn!(%error, "cannot record that runners are frozen");
             }
-            hold(launcher, registry, true);
+            set_all_frozen(launcher, registry, true);
         }
     }
 
-    /// A node has answered the renewal that was sent at `sent_ns`.
-    pub(super) fn answered(&mut self, sent_ns: u64, launcher: &Launcher, registry: &Registry) {
-        if self.pause.answered(sent_ns) {
-            info!("a node has answered; runners go on");
-            hold(launcher, registry, false);
+    /// Thaws the runners if the answered renewal, sent at `sent_ns`, is later than the jump.
+    pub(super) fn on_grant(&mut self, sent_ns: u64, launcher: &Launcher, registry: &Registry) {
+        if self.pause.on_grant(sent_ns) {
+            info!("a node has answered; the frozen runners continue");
+            set_all_frozen(launcher, registry, false);
             let _gone = std::fs::remove_file(&self.marker);
         }
     }
 }
 
-/// `keep` runners are never replaced, so they need not be frozen.
-fn hold(launcher: &Launcher, registry: &Registry, still: bool) {
+/// Freezes or thaws the runners. Those with the policy `keep` are skipped: they are never started elsewhere.
+fn set_all_frozen(launcher: &Launcher, registry: &Registry, frozen: bool) {
     for (key, client) in registry.all() {
         if client.lease().is_none_or(|lease| lease.keep) {
             continue;
         }
-        if let Err(error) = launcher.set_frozen(&registry.dir().runner(&key), still) {
-            warn!(runner = %key, %error, still, "the runner cannot be frozen or thawed");
+        if let Err(error) = launcher.set_frozen(&registry.dir().runner(&key), frozen) {
+            warn!(runner = %key, %error, frozen, "the runner cannot be frozen or thawed");
         }
     }
 }
@@ -145,13 +148,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn p12_a_jump_ahead_holds_until_a_later_renewal_is_answered() {
+    fn p12_a_jump_ahead_freezes_runners_until_a_later_renewal_is_answered() {
         let mut pause = Pause::default();
         assert!(!pause.clock_set(JUMP_MS - 1, 10), "a correction");
         assert!(!pause.clock_set(-60_000, 20), "set back");
-        assert!(!pause.answered(30), "nobody is held");
+        assert!(!pause.on_grant(30), "nothing is frozen");
         assert!(pause.clock_set(60_000, 40));
-        assert!(!pause.answered(39), "what was granted before the pause proves nothing");
-        assert!(pause.answered(41) && !pause.answered(42));
+        assert!(!pause.on_grant(39), "what was granted before the pause proves nothing");
+        assert!(pause.on_grant(41) && !pause.on_grant(42));
     }
 }

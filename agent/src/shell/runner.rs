@@ -1,4 +1,6 @@
-//! One task per runner: starts or re-adopts its shim, then relays the shim's reports until the end.
+//! The tasks that talk to one runner's shim: they start it or reconnect to it, relay its reports to the supervisor, stop it, and let it
+//! exit. A *shim* is the process that owns one runner's terminal and outlives the agent. The [`Registry`] holds the connections to all
+//! reachable shims.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,7 +13,7 @@ use tracing::{info, warn};
 
 use super::Input;
 use super::deadlines::{self, Deadlines};
-use crate::adopt::{Found, look};
+use crate::adopt::{Found, inspect};
 use crate::disk::is_no_space;
 use crate::dismiss::dismiss;
 use crate::epoch::RunnerKey;
@@ -24,28 +26,28 @@ use crate::supervisor::{Deadline, RunnerEvent};
 /// Pause before retrying a directory that could not be read, or a shim that did not accept a request.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Time between the stages of a stop sequence, unless the request specifies it.
+/// The time between SIGTERM and SIGKILL, unless the start request specifies it.
 const KILL_GRACE: Duration = Duration::from_secs(3);
 
 /// How long an unresponsive shim has for a stop request before it is killed: killing one that is merely slow on a loaded host loses the
 /// session's final output.
 const STOP_TIMEOUT: Duration = Duration::from_secs(16);
 
-/// Stop requests that no shim has accepted: force, and since when.
+/// The stop requests for runners whose shim is unreachable: the `force` flag, and when the shim was first signalled.
 #[derive(Debug, Default)]
-pub(super) struct Stops(Mutex<BTreeMap<RunnerKey, (bool, Option<Instant>)>>);
+pub(super) struct PendingStops(Mutex<BTreeMap<RunnerKey, (bool, Option<Instant>)>>);
 
-impl Stops {
-    fn note(&self, key: &RunnerKey, force: bool) {
+impl PendingStops {
+    fn insert(&self, key: &RunnerKey, force: bool) {
         let mut stops = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         stops.entry(key.clone()).or_default().0 |= force;
     }
 
-    fn forget(&self, key: &RunnerKey) {
+    fn remove(&self, key: &RunnerKey) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(key);
     }
 
-    /// What to do about `key` now: `Some(force)` when it must be ended without its shim's socket.
+    /// `Some(force)` when the unreachable shim of `key` must be signalled now: first as requested, and by force after [`STOP_TIMEOUT`].
     fn due(&self, key: &RunnerKey) -> Option<bool> {
         let mut stops = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (force, since) = stops.get_mut(key)?;
@@ -67,17 +69,17 @@ pub(super) struct Context {
     pub(super) sessions: Arc<Sessions>,
     pub(super) inputs: mpsc::Sender<Input>,
     pub(super) deadlines: Deadlines,
-    pub(super) stops: Stops,
+    pub(super) stops: PendingStops,
 }
 
 impl Context {
-    pub(super) async fn tell(&self, key: &RunnerKey, event: RunnerEvent) {
-        // The shell is gone only when the process ends.
+    pub(super) async fn send_event(&self, key: &RunnerKey, event: RunnerEvent) {
+        // The receiver is dropped only when the process ends.
         let _ended = self.inputs.send(Input::Runner(key.clone(), event)).await;
     }
 }
 
-/// Starts the shim and follows it. A directory that already has one is adopted instead: starting is idempotent.
+/// Starts the shim and relays its reports. If the directory already has a shim, this connects to it instead, so starting is idempotent.
 pub(super) async fn start(
     context: Arc<Context>,
     key: RunnerKey,
@@ -87,7 +89,7 @@ pub(super) async fn start(
     let uid = match Box::pin(context.sessions.begin(&key, &mut start)).await {
         Ok(uid) => uid,
         Err(error) => {
-            return context.tell(&key, RunnerEvent::StartDeferred { cause: error.to_string() }).await;
+            return context.send_event(&key, RunnerEvent::StartDeferred { cause: error.to_string() }).await;
         }
     };
     let lease = wire::Lease { deadline_ns: deadline.to_wire(), keep: start.keep, hold_ms: start.hold_ms };
@@ -105,25 +107,25 @@ pub(super) async fn start(
         uid,
     };
     let dir = context.registry.dir().runner(&key);
-    let before = Instant::now();
+    let started = Instant::now();
     match context.launcher.start(&dir, spec).await {
         Ok(client) => {
-            let ready_us = u64::try_from(before.elapsed().as_micros()).unwrap_or(u64::MAX);
+            let ready_us = u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
             info!(runner = %key, pid = client.observation().pid, ready_us, "started");
             context.registry.insert(key.clone(), client.clone());
-            follow(context, key, client).await;
+            relay_reports(context, key, client).await;
         }
-        Err(StartError::Failed(report)) => context.tell(&key, RunnerEvent::Observed(*report)).await,
-        // Something may be running: the directory shows what.
+        Err(StartError::Failed(report)) => context.send_event(&key, RunnerEvent::Observed(*report)).await,
+        // The command may be running, so the directory must be read.
         Err(StartError::Exists | StartError::Mute | StartError::Connect(_)) => readopt(context, key).await,
-        Err(error) => context.tell(&key, RunnerEvent::StartDeferred { cause: cause_of(&error) }).await,
+        Err(error) => context.send_event(&key, RunnerEvent::StartDeferred { cause: cause_of(&error) }).await,
     }
 }
 
 fn cause_of(error: &StartError) -> String {
     let no_space = match error {
         StartError::Spawn(error) => is_no_space(error),
-        // The shim's own words.
+        // The shim reports its error as text; error 28 is ENOSPC.
         StartError::Shim(text) => text.contains("os error 28"),
         _ => false,
     };
@@ -137,24 +139,24 @@ fn cause_of(error: &StartError) -> String {
 }
 
 /// Relays every change of a running shim that is in the registry.
-pub(super) async fn follow(context: Arc<Context>, key: RunnerKey, client: Client) {
+pub(super) async fn relay_reports(context: Arc<Context>, key: RunnerKey, client: Client) {
     let mut watch = client.watch();
-    let held = deadlines::held(client.lease());
+    let lease = deadlines::shim_lease(client.lease());
     drop(client);
-    let mut told = false;
+    let mut lease_reported = false;
     loop {
         let report = watch.borrow_and_update().clone();
         let ended = matches!(report.state(), v1::RunnerState::Terminated | v1::RunnerState::Failed);
         if ended {
-            context.stops.forget(&key);
-            settle(&context, &key, report.clone()).await;
+            context.stops.remove(&key);
+            store_exit_record(&context, &key, report.clone()).await;
         }
-        context.tell(&key, RunnerEvent::Observed(report)).await;
+        context.send_event(&key, RunnerEvent::Observed(report)).await;
         if ended {
             return;
         }
-        if !std::mem::replace(&mut told, true) {
-            context.tell(&key, RunnerEvent::Leased(Some(held))).await;
+        if !std::mem::replace(&mut lease_reported, true) {
+            context.send_event(&key, RunnerEvent::Leased(Some(lease))).await;
         }
         if watch.changed().await.is_err() {
             break;
@@ -165,45 +167,46 @@ pub(super) async fn follow(context: Arc<Context>, key: RunnerKey, client: Client
     Box::pin(readopt(context, key)).await;
 }
 
-/// Brings a record that a shim wrote elsewhere into the data directory.
-async fn settle(context: &Context, key: &RunnerKey, ended: v1::Observation) {
+/// Makes sure that the exit record is in the data directory; a shim that was started before the directory was moved writes it
+/// elsewhere.
+async fn store_exit_record(context: &Context, key: &RunnerKey, ended: v1::Observation) {
     let dir = context.registry.dir().runner(key);
     let settled = tokio::task::spawn_blocking(move || runner::settle(&dir, &ended)).await;
     if let Ok(Err(error)) = settled {
-        warn!(runner = %key, %error, "its output stays where its shim has written it");
+        warn!(runner = %key, %error, "the runner's output cannot be copied into the data directory");
     }
 }
 
-/// Reads the directory until it yields a result.
+/// Reads the runner's directory repeatedly, until its shim is reachable, it has ended, or it turns out never to have started.
 pub(super) async fn readopt(context: Arc<Context>, key: RunnerKey) {
-    let mut silent = false;
+    let mut warned = false;
     loop {
-        match look(&context.launcher, context.registry.dir(), &key).await {
-            Ok(Found::Silent(report, cause)) => {
-                if !std::mem::replace(&mut silent, true) {
-                    warn!(runner = %key, cause, "it keeps running, but its shim does not respond: `kill` works, nothing else does");
-                    context.tell(&key, RunnerEvent::Readopted(report)).await;
+        match inspect(&context.launcher, context.registry.dir(), &key).await {
+            Ok(Found::Unresponsive(report, cause)) => {
+                if !std::mem::replace(&mut warned, true) {
+                    warn!(runner = %key, cause, "the runner keeps running, but its shim does not respond; only `kill` works");
+                    context.send_event(&key, RunnerEvent::Readopted(report)).await;
                 }
                 if let Some(force) = context.stops.due(&key)
                     && let Err(error) = context.launcher.end(&context.registry.dir().runner(&key), force)
                 {
-                    warn!(runner = %key, %error, "it cannot be ended yet");
+                    warn!(runner = %key, %error, "the runner cannot be stopped yet");
                 }
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
             Ok(Found::Live(client, report)) => {
-                context.stops.forget(&key);
+                context.stops.remove(&key);
                 context.registry.insert(key.clone(), client.clone());
-                context.tell(&key, RunnerEvent::Readopted(report)).await;
-                return follow(context, key, client).await;
+                context.send_event(&key, RunnerEvent::Readopted(report)).await;
+                return relay_reports(context, key, client).await;
             }
             Ok(Found::Ended(report)) => {
-                context.stops.forget(&key);
-                return context.tell(&key, RunnerEvent::Observed(report)).await;
+                context.stops.remove(&key);
+                return context.send_event(&key, RunnerEvent::Observed(report)).await;
             }
-            Ok(Found::Intent) => {
+            Ok(Found::NotStarted) => {
                 let cause = "the shim left no trace".to_owned();
-                return context.tell(&key, RunnerEvent::StartDeferred { cause }).await;
+                return context.send_event(&key, RunnerEvent::StartDeferred { cause }).await;
             }
             Err(error) => {
                 warn!(runner = %key, error, "the runner's directory cannot be read yet");
@@ -213,38 +216,38 @@ pub(super) async fn readopt(context: Arc<Context>, key: RunnerKey) {
     }
 }
 
-/// Forwards a stop until the shim has accepted it or has exited; [`follow`] reports the end.
+/// Forwards a stop until the shim has accepted it or has exited; [`relay_reports`] reports the end.
 pub(super) async fn stop(context: Arc<Context>, key: RunnerKey, force: bool, reason: String) {
     let since = Instant::now();
     loop {
-        // The task that checks its directory ends it if its shim is running but stays unresponsive.
-        let Some(client) = context.registry.client(&key) else { return context.stops.note(&key, force) };
+        // Without a connection, `readopt` is polling the directory; it finds the request here and signals the shim.
+        let Some(client) = context.registry.client(&key) else { return context.stops.insert(&key, force) };
         match client.stop(force, &reason).await {
             Ok(()) | Err(ClientError::Gone) => return,
             Err(ClientError::Mute) if since.elapsed() > STOP_TIMEOUT => {
-                warn!(runner = %key, "its shim does not take the order to stop and is killed");
+                warn!(runner = %key, "the shim does not answer the stop request and is killed");
                 let dir = context.registry.dir().runner(&key);
-                if context.launcher.end(&dir, true).is_ok_and(|lives| lives) {
+                if context.launcher.end(&dir, true).is_ok_and(|was_running| was_running) {
                     return;
                 }
             }
             Err(error) => {
-                warn!(runner = %key, error = chain(&error), "the shim did not take the order to stop");
+                warn!(runner = %key, error = chain(&error), "the shim did not accept the stop request");
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
         }
     }
 }
 
-/// Dismisses the shim of an acknowledged end. The directory is marked only after that: marking it first could leave a shim that is never
-/// checked again.
-pub(super) async fn reap(context: Arc<Context>, key: RunnerKey) {
+/// Lets the shim exit after the cluster has acknowledged the runner's end. The directory is marked as acknowledged only afterwards,
+/// because a marked directory is never checked for a shim again.
+pub(super) async fn dismiss_shim(context: Arc<Context>, key: RunnerKey) {
     let client = match context.registry.remove(&key) {
         Some(client) => Some(client),
-        // No shim was reached so far; a running one must still not be left behind.
-        None => match look(&context.launcher, context.registry.dir(), &key).await {
+        // There is no connection to the shim, but it may still be running.
+        None => match inspect(&context.launcher, context.registry.dir(), &key).await {
             Ok(Found::Live(client, _)) => Some(client),
-            Ok(Found::Ended(_) | Found::Intent | Found::Silent(..)) => None,
+            Ok(Found::Ended(_) | Found::NotStarted | Found::Unresponsive(..)) => None,
             Err(error) => {
                 return warn!(runner = %key, error, "the directory of an ended runner cannot be read");
             }
@@ -255,26 +258,28 @@ pub(super) async fn reap(context: Arc<Context>, key: RunnerKey) {
     {
         return warn!(runner = %key, error = chain(&error), "an ended runner's shim does not exit");
     }
-    // The shell is gone only when the process ends; the runner's end is then reported and acknowledged again.
-    let _ended = context.inputs.send(Input::Reaped(key)).await;
+    // The receiver is dropped only when the process ends. The next agent then reports the runner's end again.
+    let _ended = context.inputs.send(Input::ShimExited(key)).await;
 }
 
-/// Rereads the record of an acknowledged end. If there is nothing, or only the start intent, the cluster knows of something that once
-/// ran: its end is proven and recorded.
-pub(super) async fn recall(context: Arc<Context>, key: RunnerKey) {
+/// Reads the exit record of a runner that the cluster asks about. If there is no directory, or an unused one, the runner ran before the
+/// data directory was restored: its remaining processes are killed and an exit record is written.
+pub(super) async fn reread_exit(context: Arc<Context>, key: RunnerKey) {
     let dir = context.registry.dir().runner(&key);
     let found = if dir.exists() {
-        look(&context.launcher, context.registry.dir(), &key).await
+        inspect(&context.launcher, context.registry.dir(), &key).await
     } else {
-        Ok(Found::Intent)
+        Ok(Found::NotStarted)
     };
     match found {
-        Ok(Found::Ended(report)) => context.tell(&key, RunnerEvent::Recalled(report)).await,
-        Ok(Found::Intent) => match context.launcher.lose(&dir, &key).await {
-            Ok(report) => context.tell(&key, RunnerEvent::Recalled(report)).await,
+        Ok(Found::Ended(report)) => context.send_event(&key, RunnerEvent::Recalled(report)).await,
+        Ok(Found::NotStarted) => match context.launcher.lose(&dir, &key).await {
+            Ok(report) => context.send_event(&key, RunnerEvent::Recalled(report)).await,
             Err(error) => warn!(runner = %key, %error, "the end of a lost runner cannot be recorded"),
         },
-        Ok(Found::Live(..) | Found::Silent(..)) => warn!(runner = %key, "an acknowledged end has no record"),
+        Ok(Found::Live(..) | Found::Unresponsive(..)) => {
+            warn!(runner = %key, "an acknowledged end has no record")
+        }
         Err(error) => warn!(runner = %key, error, "the record of an acknowledged end cannot be read"),
     }
 }

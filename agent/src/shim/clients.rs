@@ -1,24 +1,28 @@
-//! The shim's connections: accepts them, sends them as much as they have capacity for, and drops dead ones.
+//! Manages the connections to a shim's socket: accepts them, sends each as much as it has capacity for, and drops closed ones. This
+//! file is part of the *shim*, the process that owns one runner's terminal and outlives the agent.
+//!
+//! A *viewer* is a client that is attached to the runner's terminal, and the *driver* is the one viewer that may type. A *watcher* is a
+//! connection that has subscribed to the runner's status. A *snapshot* redraws a viewer's whole screen.
 
 use super::listeners::Listeners;
-use super::serve::{SETTLE_MS, Shim};
+use super::serve::{IDLE_CLEANUP_MS, Shim};
 use super::viewer::{Client, ViewerNeed};
 use super::wire::{self, kind};
 use crate::clock::boottime_ms;
 
-/// Concurrent connections. Each viewer may queue 256 KiB, so this bounds the shim at 64 MiB in the worst case.
+/// The most concurrent connections. Each viewer may queue 256 KiB, so the queues take at most 64 MiB.
 const CLIENTS_MAX: usize = 256;
 
 impl Shim {
-    pub(super) fn client(&mut self, at: usize, readable: bool, writable: bool) {
-        let Some(client) = self.clients.get_mut(at) else { return };
+    pub(super) fn serve_client(&mut self, index: usize, readable: bool, writable: bool) {
+        let Some(client) = self.clients.get_mut(index) else { return };
         if writable {
             client.flush();
         }
         if readable {
             client.receive();
-            while let Some((kind, body)) = self.clients[at].next_frame() {
-                self.request(at, kind, &body);
+            while let Some((kind, body)) = self.clients[index].next_frame() {
+                self.request(index, kind, &body);
             }
         }
     }
@@ -39,40 +43,40 @@ impl Shim {
     /// Queues as much as each viewer has capacity for, and sends what is queued.
     pub(super) fn serve_viewers(&mut self) {
         let (end, snapshots) = (self.log.end(), self.screen.is_some());
-        for at in 0..self.clients.len() {
-            self.tell_taken(at);
-            self.clients[at].flush();
+        for index in 0..self.clients.len() {
+            self.send_input_count(index);
+            self.clients[index].flush();
             loop {
-                match self.clients[at].refill(end, snapshots) {
+                match self.clients[index].refill(end, snapshots) {
                     ViewerNeed::Snapshot => {
-                        let frame = self.snapshot_frame(at);
-                        self.clients[at].snapshot(frame);
-                        let frame = self.driver_frame(at);
-                        self.clients[at].push(frame);
+                        let frame = self.snapshot_frame(index);
+                        self.clients[index].snapshot(frame);
+                        let frame = self.driver_frame(index);
+                        self.clients[index].push(frame);
                     }
                     ViewerNeed::Exit if self.finished => {
                         let frame = wire::frame(kind::EXIT, self.state.record());
-                        self.clients[at].exit(frame);
+                        self.clients[index].exit(frame);
                     }
                     ViewerNeed::Exit | ViewerNeed::Nothing => break,
                 }
             }
-            self.clients[at].flush();
+            self.clients[index].flush();
         }
     }
 
-    fn snapshot_frame(&mut self, at: usize) -> Vec<u8> {
+    fn snapshot_frame(&mut self, index: usize) -> Vec<u8> {
         let offset = self.log.end();
         let Some(screen) = &self.screen else { return wire::raw_frame(kind::DONE, &[]) };
         let data = screen.snapshot().into();
         let size = Some(wire::size(screen.size()));
-        let wanted = std::mem::take(&mut self.clients[at].wants_scrollback);
+        let wanted = std::mem::take(&mut self.clients[index].wants_scrollback);
         let scrollback = if wanted { screen.scrollback() } else { Vec::new() }.into();
         wire::frame(kind::SNAPSHOT, &stratavore_proto::v1::AttachSnapshot { data, offset, size, scrollback })
     }
 
     /// Sends the current status to every watcher.
-    pub(super) fn tell_watchers(&mut self) {
+    pub(super) fn notify_watchers(&mut self) {
         let viewers = self.clients.iter().filter(|client| client.viewer.is_some()).count();
         self.state.refresh(self.log.end(), viewers);
         let frame = wire::frame(kind::STATUS, self.state.record());
@@ -91,8 +95,8 @@ impl Shim {
         if driver.is_some_and(|id| self.clients.iter().all(|client| client.id != id)) {
             self.set_driver(None);
         }
-        self.settle_at = Some(boottime_ms() + SETTLE_MS);
-        self.tell_watchers();
+        self.idle_cleanup_at = Some(boottime_ms() + IDLE_CLEANUP_MS);
+        self.notify_watchers();
         self.serve_viewers();
     }
 

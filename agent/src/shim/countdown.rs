@@ -1,5 +1,8 @@
-//! The logic of a runner's deadline (P5, P10, P11, P13), without clock or timer: which deadlines are accepted, when the stop sequence
-//! begins, when KILL is sent.
+//! The logic of a runner's deadline, without clock or timer (rules P5, P10, P11 in docs/protocol.md). A runner must be dead by its
+//! deadline unless the agent sends a later one, because the cluster may then start it elsewhere.
+//!
+//! The runner's *shim*, the process that owns its terminal, asks this module which deadlines to accept, when to begin the *stop
+//! sequence* (SIGINT, then SIGTERM), and when to send SIGKILL.
 
 use super::wire;
 
@@ -13,51 +16,51 @@ const NS_PER_MS: u64 = 1_000_000;
 pub struct Countdown {
     lease: wire::Lease,
     grace_ms: u64,
-    /// The tree is gone: nothing is left to be killed.
-    over: bool,
+    /// Whether all of the runner's processes have exited, so that nothing is left to kill.
+    disarmed: bool,
     began: bool,
     forced: bool,
 }
 
 impl Countdown {
-    /// `grace_ms`: the time between the start of the stop sequence and the deadline.
+    /// Starts a countdown. `grace_ms` is the time between the start of the stop sequence and the deadline.
     #[must_use]
     pub const fn new(lease: wire::Lease, grace_ms: u64) -> Self {
-        Self { lease, grace_ms, over: false, began: false, forced: false }
+        Self { lease, grace_ms, disarmed: false, began: false, forced: false }
     }
 
-    /// What it holds.
+    /// The current lease, with its deadline.
     #[must_use]
     pub const fn lease(&self) -> wire::Lease {
         self.lease
     }
 
-    /// Accepts a later deadline, an earlier one only with `lower` (P13). True when it changed: the kernel's timer has to be set to
-    /// [`Self::timer_ns`].
+    /// Accepts a later deadline, and an earlier one only with `lower` (rule P13). Returns true if the deadline changed; the caller must
+    /// then set the kernel's timer to [`Self::timer_ns`].
     pub fn set(&mut self, to: wire::SetLease) -> bool {
-        let earlier = earlier(to.deadline_ns, self.lease.deadline_ns);
-        if self.over || (earlier && !to.lower) || to.deadline_ns == self.lease.deadline_ns {
+        let earlier = is_earlier(to.deadline_ns, self.lease.deadline_ns);
+        if self.disarmed || (earlier && !to.lower) || to.deadline_ns == self.lease.deadline_ns {
             return false;
         }
         self.lease.deadline_ns = to.deadline_ns;
         true
     }
 
-    /// When the kernel kills the shim, in ns of CLOCK_BOOTTIME (P11).
+    /// When the kernel kills the shim, in ns of CLOCK_BOOTTIME (rule P11).
     #[must_use]
     pub const fn timer_ns(&self) -> Option<u64> {
-        if self.lease.deadline_ns == 0 || self.over { None } else { Some(self.lease.deadline_ns) }
+        if self.lease.deadline_ns == 0 || self.disarmed { None } else { Some(self.lease.deadline_ns) }
     }
 
-    /// Whether less time is left than any stop needs.
+    /// Whether the time for SIGKILL has come.
     #[must_use]
     pub fn is_over(&self, now_ns: u64) -> bool {
         self.kill_ms().is_some_and(|kill_ms| now_ns / NS_PER_MS >= kill_ms)
     }
 
-    /// The tree has exited; the shim keeps running to report how.
+    /// Cancels the deadline, because all of the runner's processes have exited. The shim keeps running to report the end.
     pub const fn disarm(&mut self) {
-        self.over = true;
+        self.disarmed = true;
     }
 
     fn kill_ms(&self) -> Option<u64> {
@@ -80,22 +83,22 @@ impl Countdown {
         }
     }
 
-    /// `Some(force)` when the stop sequence must begin or be cut short; each once.
+    /// Returns `Some(false)` when the stop sequence must begin, and `Some(true)` when SIGKILL must be sent; each at most once.
     pub fn due(&mut self, now_ns: u64) -> Option<bool> {
         if now_ns / NS_PER_MS < self.begin_ms()? {
             return None;
         }
         let force = self.is_over(now_ns);
-        let news = !self.began || (force && !self.forced);
+        let changed = !self.began || (force && !self.forced);
         self.began = true;
         self.forced |= force;
-        news.then_some(force)
+        changed.then_some(force)
     }
 }
 
-/// 0 is never.
-const fn earlier(than: u64, present: u64) -> bool {
-    than != 0 && (present == 0 || than < present)
+/// Whether the deadline `new` is earlier than `current`, where 0 means never.
+const fn is_earlier(new: u64, current: u64) -> bool {
+    new != 0 && (current == 0 || new < current)
 }
 
 #[cfg(test)]
@@ -104,16 +107,16 @@ mod tests {
 
     const HOUR_NS: u64 = 3_600_000_000_000;
 
-    fn countdown(deadline_ns: u64) -> Countdown {
+    fn countdown_to(deadline_ns: u64) -> Countdown {
         Countdown::new(wire::Lease { deadline_ns, ..Default::default() }, 3000)
     }
 
     #[test]
-    fn p13_only_a_bounding_grant_lowers_a_deadline() {
-        let mut held = countdown(HOUR_NS);
+    fn p13_a_deadline_moves_earlier_only_with_the_lower_flag() {
+        let mut countdown = countdown_to(HOUR_NS);
         let mut set = |deadline_ns, lower| {
-            held.set(wire::SetLease { deadline_ns, lower });
-            held.lease().deadline_ns
+            countdown.set(wire::SetLease { deadline_ns, lower });
+            countdown.lease().deadline_ns
         };
         assert_eq!(set(HOUR_NS - 1, false), HOUR_NS);
         assert_eq!(set(HOUR_NS + 1, false), HOUR_NS + 1);
@@ -124,17 +127,17 @@ mod tests {
     }
 
     #[test]
-    fn p11_the_ladder_begins_a_grace_before_and_kills_a_second_before() {
-        let mut held = countdown(HOUR_NS);
+    fn p11_the_stop_begins_one_grace_period_before_the_deadline_and_kills_one_second_before() {
+        let mut countdown = countdown_to(HOUR_NS);
         let hour_ms = HOUR_NS / NS_PER_MS;
-        assert_eq!((held.begin_ms(), held.kill_ms()), (Some(hour_ms - 3000), Some(hour_ms - 1000)));
+        assert_eq!((countdown.begin_ms(), countdown.kill_ms()), (Some(hour_ms - 3000), Some(hour_ms - 1000)));
         let at = |before_ms: u64| (hour_ms - before_ms) * NS_PER_MS;
-        assert_eq!(held.due(at(3001)), None);
-        assert!(!held.is_over(at(1001)));
-        assert_eq!((held.due(at(3000)), held.due(at(2000))), (Some(false), None), "begun once");
-        assert_eq!((held.due(at(1000)), held.due(at(900))), (Some(true), None));
-        assert!(held.is_over(at(900)));
-        held.disarm();
-        assert_eq!((held.due(at(1)), held.wake_ms(), held.timer_ns()), (None, None, None));
+        assert_eq!(countdown.due(at(3001)), None);
+        assert!(!countdown.is_over(at(1001)));
+        assert_eq!((countdown.due(at(3000)), countdown.due(at(2000))), (Some(false), None), "begun once");
+        assert_eq!((countdown.due(at(1000)), countdown.due(at(900))), (Some(true), None));
+        assert!(countdown.is_over(at(900)));
+        countdown.disarm();
+        assert_eq!((countdown.due(at(1)), countdown.wake_ms(), countdown.timer_ns()), (None, None, None));
     }
 }

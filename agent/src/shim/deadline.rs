@@ -1,7 +1,9 @@
-//! The lease deadline of one runner (P5, P10, P11, P13): kept by the shim, so that an agent's death cannot extend it.
+//! Enforces a runner's deadline: the time at which it must be dead unless the agent sends a later one, because the cluster may then
+//! start it elsewhere (rules P5, P10, P11 in docs/protocol.md). This file is part of the *shim*, the process that owns one runner's
+//! terminal and outlives the agent. So the deadline holds even if the agent dies.
 //!
-//! A stop sequence begins early enough to end the tree gracefully; a second before the deadline everything gets KILL; at the deadline
-//! the kernel kills the shim itself, even a stopped one, and the fence takes the tree with it.
+//! The shim begins to stop the runner early enough for a graceful exit, and sends SIGKILL one second before the deadline. At the
+//! deadline a kernel timer kills the shim itself, even a suspended one, and the runner's cgroup or PID namespace is killed with it.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -14,13 +16,13 @@ use super::program::StartFailure;
 use super::wire;
 use crate::clock::boottime_ns;
 
-/// Recorded as the reason of an end by the lease.
+/// The reason that is recorded when a runner is stopped for its deadline.
 pub const REASON: &str = "lease_expired";
 
-/// The message for a start that was refused (P10).
+/// The message for a start that is refused because its deadline is too close (rule P10).
 const TOO_LATE: &str = "the deadline of its lease passed before the command could start";
 
-/// Longest content of the file: one number.
+/// The length of the deadline file, which holds one padded number.
 const FILE_BYTES: usize = 32;
 
 /// The deadline of this shim's runner.
@@ -28,20 +30,21 @@ const FILE_BYTES: usize = 32;
 pub(super) struct Deadline {
     countdown: Countdown,
     timer: KillTimer,
-    /// Tells an agent that finds the shim dead what killed it, and the model proxy when to stop sending (S8).
+    /// The file that holds the deadline. From it an agent that finds the shim dead learns why, and the host's proxy for model requests
+    /// learns when to stop forwarding this runner's requests (rule S8).
     path: PathBuf,
     file: Option<File>,
 }
 
 impl Deadline {
-    /// Armed before the command is forked (P10).
+    /// Starts the kernel's timer. Call this before the command is forked (rule P10).
     ///
     /// # Errors
-    /// Without a timer of the kernel no deadline can be promised.
+    /// When the kernel's timer cannot be created, or the deadline is too close.
     pub(super) fn arm(lease: wire::Lease, grace_ms: u64, dir: &Path) -> io::Result<Self> {
         let (timer, path) = (KillTimer::create()?, path(dir));
         let deadline = Self { countdown: Countdown::new(lease, grace_ms), timer, path, file: None };
-        // Armed with a time that has passed, the kernel's timer would kill this process before it reports anything.
+        // Check first: a timer that is set to a past time would kill this process before it could report anything.
         deadline.check()?;
         deadline.set_timer()?;
         Ok(deadline)
@@ -51,16 +54,16 @@ impl Deadline {
         self.timer.set(self.countdown.timer_ns())
     }
 
-    /// Records the deadline for the agent that finds this process dead. Kept off the path to the command's first instruction: a new file
-    /// waits for whatever the file system is committing, up to milliseconds.
-    pub(super) fn note(&mut self) {
+    /// Writes the deadline to its file. This is first called after the command has started, because creating a file can wait
+    /// milliseconds for the file system's journal.
+    pub(super) fn write_file(&mut self) {
         let deadline_ns = self.lease().deadline_ns;
         if self.file.is_none() && deadline_ns != 0 {
             let new = OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(&self.path);
             self.file = new.ok();
         }
         if let Some(file) = &self.file {
-            // A full disk hides the reason, nothing else.
+            // On a full disk the deadline is not recorded, but it is still enforced.
             drop(file.write_all_at(format!("{deadline_ns:<31}\n").as_bytes(), 0));
         }
     }
@@ -77,25 +80,25 @@ impl Deadline {
     pub(super) fn set(&mut self, to: wire::SetLease) -> io::Result<()> {
         if self.countdown.set(to) {
             self.set_timer()?;
-            self.note();
+            self.write_file();
         }
         Ok(())
     }
 
-    /// Whether less time is left than any stop needs.
+    /// Whether the time for SIGKILL has come.
     pub(super) fn is_over(&self) -> bool {
         self.countdown.is_over(boottime_ns())
     }
 
-    /// P10: between fork and exec.
+    /// Fails if it is too late to start the command. The shim checks this again between fork and exec (rule P10).
     pub(super) fn check(&self) -> io::Result<()> {
         if self.is_over() { Err(io::Error::new(io::ErrorKind::TimedOut, TOO_LATE)) } else { Ok(()) }
     }
 
-    /// The tree has exited; the shim keeps running to report how.
+    /// Cancels the deadline, because all of the runner's processes have exited. The shim keeps running to report the end.
     pub(super) fn disarm(&mut self) {
         self.countdown.disarm();
-        // A timer that stays armed only kills the shim, whose record is written.
+        // If this fails, the timer kills only the shim, which has written the exit record by then.
         drop(self.set_timer());
     }
 
@@ -105,12 +108,12 @@ impl Deadline {
     }
 }
 
-/// A start that came too late; nothing was executed.
+/// The failure of a start whose deadline was too close; the command was not executed.
 pub(super) fn too_late() -> StartFailure {
     StartFailure::new(REASON, TOO_LATE.into())
 }
 
-/// Whether a dead shim had reached its deadline, in the boot that wrote it.
+/// Whether the deadline that is recorded in `dir` has passed. The answer is valid only in the boot in which the shim ran.
 pub(crate) fn has_passed(dir: &Path) -> bool {
     let Ok(text) = std::fs::read_to_string(path(dir)) else { return false };
     let text = text.get(..FILE_BYTES.min(text.len())).unwrap_or_default().trim();
@@ -128,18 +131,18 @@ mod tests {
     const HOUR_NS: u64 = 3_600_000_000_000;
 
     #[test]
-    fn p11_what_is_taken_is_written_down_for_whoever_finds_the_shim_dead() {
+    fn p11_each_accepted_deadline_is_written_to_the_file() {
         let dir = tempfile::tempdir().unwrap();
         let far = boottime_ns() + HOUR_NS;
         let lease = wire::Lease { deadline_ns: far, ..Default::default() };
-        let mut held = Deadline::arm(lease, 3000, dir.path()).unwrap();
-        held.note();
-        held.set(wire::SetLease { deadline_ns: far + 1, lower: false }).unwrap();
-        assert!(held.check().is_ok() && !has_passed(dir.path()));
+        let mut deadline = Deadline::arm(lease, 3000, dir.path()).unwrap();
+        deadline.write_file();
+        deadline.set(wire::SetLease { deadline_ns: far + 1, lower: false }).unwrap();
+        assert!(deadline.check().is_ok() && !has_passed(dir.path()));
         let written = std::fs::read_to_string(path(dir.path())).unwrap();
         assert_eq!(written.trim().parse(), Ok(far + 1));
-        held.disarm();
-        assert_eq!(held.wake_ms(), None);
+        deadline.disarm();
+        assert_eq!(deadline.wake_ms(), None);
         std::fs::write(path(dir.path()), "1").unwrap();
         assert!(has_passed(dir.path()));
     }

@@ -1,5 +1,5 @@
-//! Explains why a command did not start, in a way that points to the fix. The kernel says "No such file" for a missing program, for a
-//! missing interpreter, and for a script that was saved on Windows.
+//! Explains why a runner's command did not start, in a way that points to the fix. The kernel says "No such file" for a missing
+//! program, for a missing interpreter, and for a script that was saved on Windows. An [`Order`] is the request to start the command.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
@@ -12,7 +12,7 @@ use super::wire::Order;
 /// As much of a `#!` line as the kernel reads.
 const HEAD_BYTES: u64 = 256;
 
-/// Where the program may lie: as given with a slash in it, else along the PATH that the command will have.
+/// The paths at which the program may be: the name itself if it has a slash, else the name in each directory of the command's PATH.
 pub(super) fn candidates(order: &Order) -> Vec<PathBuf> {
     let program = name(order);
     if program.contains('/') {
@@ -32,10 +32,10 @@ fn path(order: &Order) -> &str {
     order.env.iter().rfind(|var| var.name == "PATH").map_or("", |var| &var.value)
 }
 
-/// Reason and detail for an `exec` that failed.
+/// The reason code and message for an `exec` that failed.
 pub(super) fn program(order: &Order, error: &io::Error) -> (&'static str, String) {
     let (name, workdir) = (name(order), Path::new(&order.workdir));
-    // The shim must not inspect files on behalf of an account that may not read them.
+    // This process runs as root, and must not reveal anything about files that the command's account may not read.
     if order.uid.is_some() {
         let reason = if error.kind() == ErrorKind::NotFound { "program_missing" } else { "start_failed" };
         return (
@@ -78,7 +78,7 @@ fn interpreter(file: &Path) -> Option<String> {
     line.trim_start_matches([' ', '\t']).split([' ', '\t', '\n']).next().map(str::to_owned)
 }
 
-/// Reason and detail for a directory that cannot be entered.
+/// The reason code and message for a working directory that cannot be entered.
 pub(super) fn workdir(order: &Order, error: &io::Error) -> (&'static str, String) {
     let is_missing = matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory);
     let hint = match order.uid.filter(|_| !is_missing) {
@@ -91,7 +91,7 @@ pub(super) fn workdir(order: &Order, error: &io::Error) -> (&'static str, String
     )
 }
 
-/// Any other error while creating the process.
+/// The message for any other error while creating the process.
 pub(crate) fn system(error: &io::Error) -> String {
     match error.kind() {
         ErrorKind::WouldBlock => {

@@ -1,12 +1,16 @@
-//! A process's exit as `wait` reports it, and as an init forwards it.
+//! Describes how a process exited: its `wait` status and resource usage.
+//!
+//! If a runner has a PID namespace, its command is a child of our *init*, the namespace's pid 1. The init sends this description over a
+//! pipe to the *shim*, the process that supervises the runner.
 
 use rustix::process::Pid;
 
-/// Bytes of an init's report: wait status, user and system time in microseconds, peak resident bytes.
+/// The length of an init's report: four `u64` values, the fields of [`ProcessExit`] in order.
 const INIT_REPORT_BYTES: usize = 32;
 
-/// How a process ended, and what it used.
+/// How a process ended, and which resources it used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+// RENAME: ProcessExit
 pub struct Ended {
     pub status: i32,
     pub user_us: u64,
@@ -14,13 +18,13 @@ pub struct Ended {
     pub max_rss_bytes: u64,
 }
 
-/// What waiting for children found.
+/// The result of waiting for a child process.
 #[derive(Debug)]
-pub(super) enum Waited {
+pub(super) enum WaitResult {
     Ended(Pid, Ended),
-    /// Children exist, none has ended since.
+    /// There are children, but none has exited.
     Nothing,
-    /// Not one child is left: with a subreaper this means the whole tree is gone.
+    /// No child is left. For a subreaper this means that all its descendants are gone.
     NoChildren,
 }
 
@@ -35,7 +39,7 @@ impl Ended {
         if libc::WIFSIGNALED(self.status) { Some(libc::WTERMSIG(self.status)) } else { None }
     }
 
-    /// Whether KILL ended it, or the child whose end it passes on as shells do.
+    /// Whether SIGKILL ended the process, or it exited with 137, as a shell does whose child was killed.
     pub fn was_killed(&self) -> bool {
         self.signal() == Some(libc::SIGKILL) || self.code() == Some(128 + libc::SIGKILL)
     }
@@ -45,7 +49,7 @@ impl Ended {
         libc::WIFSIGNALED(self.status) && libc::WCOREDUMP(self.status)
     }
 
-    /// What an init reported over its pipe.
+    /// Decodes an init's report.
     pub fn from_report(bytes: &[u8]) -> Option<Self> {
         let field =
             |at: usize| bytes.get(at * 8..at * 8 + 8)?.first_chunk::<8>().map(|raw| u64::from_le_bytes(*raw));
@@ -57,7 +61,7 @@ impl Ended {
         })
     }
 
-    /// What an init sends over its pipe.
+    /// Encodes the report that an init sends.
     pub fn report(&self) -> [u8; INIT_REPORT_BYTES] {
         let mut out = [0; INIT_REPORT_BYTES];
         let status = u64::try_from(self.status).unwrap_or(0);

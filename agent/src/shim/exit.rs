@@ -1,5 +1,7 @@
-//! The exit record: one block of the runner's directory, reserved before the command starts, so that a full
-//! disk cannot lose how it ended. `magic | u32 length | u32 check | prost Record`, written in place, then synced.
+//! The *exit record*: the file in a runner's directory that says how the runner ended. Its one disk block is allocated before the
+//! command starts, so that a full disk cannot lose the result.
+//!
+//! The format is `magic | u32 length | u32 checksum | protobuf Record`. It is written in place and then synced.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
@@ -14,28 +16,28 @@ use super::wire::Record;
 /// Size of the block. A record with every field and the longest lists stays below it.
 pub const EXIT_BYTES: usize = 4096;
 
-/// Leftover processes named in a record; more are only counted (the block is one page).
+/// The most leftover processes (those that could not be killed) that a record names, so that it fits in its block.
 pub const LEFTOVERS_MAX: usize = 32;
 
-/// Bytes of a message kept in a record, for the same reason.
+/// The most bytes of each text in a record, for the same reason.
 pub(super) const MESSAGE_BYTES_MAX: usize = 512;
 
 const MAGIC: &[u8; 8] = b"SVEXIT1\n";
 const HEADER: usize = 16;
 
-/// Where the record of a directory lies.
+/// The path of the exit record in the runner directory `dir`.
 #[must_use]
 pub fn path(dir: &Path) -> PathBuf {
     dir.join("exit")
 }
 
-/// A reserved, still empty record.
+/// The open file of an exit record, with its block allocated.
 #[derive(Debug)]
-pub struct Reserved {
+pub struct ExitFile {
     file: File,
 }
 
-impl Reserved {
+impl ExitFile {
     /// Creates the file and allocates its block, unless that was done before.
     ///
     /// # Errors
@@ -47,7 +49,7 @@ impl Reserved {
         }
         match rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, EXIT_BYTES as u64) {
             Ok(()) => {}
-            // Not every file system can reserve; writing the zeros takes the block as well.
+            // Not every file system supports `fallocate`; writing zeros allocates the block as well.
             Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => {
                 file.write_all_at(&[0; EXIT_BYTES], 0)?
             }
@@ -67,7 +69,7 @@ impl Reserved {
     /// Makes what was written durable.
     ///
     /// # Errors
-    /// As the device says.
+    /// I/O errors.
     pub fn sync(&self) -> io::Result<()> {
         self.file.sync_data()
     }
@@ -78,25 +80,25 @@ fn encode(record: &Record) -> Vec<u8> {
     let mut out = Vec::with_capacity(HEADER + body.len());
     out.extend_from_slice(MAGIC);
     out.extend_from_slice(&u32::try_from(body.len()).unwrap_or(u32::MAX).to_le_bytes());
-    out.extend_from_slice(&check(&body).to_le_bytes());
+    out.extend_from_slice(&checksum(&body).to_le_bytes());
     out.extend_from_slice(&body);
     out
 }
 
 /// Truncates the fields that could outgrow the block.
 fn bounded(mut record: Record) -> Record {
-    cut(&mut record.message);
+    truncate_text(&mut record.message);
     if let Some(observation) = &mut record.observation {
-        cut(&mut observation.reason);
+        truncate_text(&mut observation.reason);
         if let Some(exit) = &mut observation.exit {
-            cut(&mut exit.reason);
+            truncate_text(&mut exit.reason);
             exit.leftovers.truncate(LEFTOVERS_MAX);
         }
     }
     record
 }
 
-fn cut(text: &mut String) {
+fn truncate_text(text: &mut String) {
     let mut end = MESSAGE_BYTES_MAX.min(text.len());
     while !text.is_char_boundary(end) {
         end -= 1;
@@ -105,7 +107,7 @@ fn cut(text: &mut String) {
 }
 
 /// FNV-1a over the body: it only has to tell a whole record from a torn or empty block.
-fn check(body: &[u8]) -> u32 {
+fn checksum(body: &[u8]) -> u32 {
     body.iter().fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193))
 }
 
@@ -128,7 +130,7 @@ fn decode(bytes: &[u8]) -> Option<Record> {
     let (length, rest) = rest.split_first_chunk::<4>()?;
     let (expected, rest) = rest.split_first_chunk::<4>()?;
     let body = rest.get(..u32::from_le_bytes(*length) as usize)?;
-    if check(body) != u32::from_le_bytes(*expected) {
+    if checksum(body) != u32::from_le_bytes(*expected) {
         return None;
     }
     Record::decode(body).ok()
@@ -157,11 +159,11 @@ mod tests {
     }
 
     #[test]
-    fn a_record_comes_back_and_fits_its_block() {
+    fn a_record_round_trips_and_fits_its_block() {
         let dir = tempfile::tempdir().unwrap();
-        let reserved = Reserved::create(dir.path()).unwrap();
+        let exit_file = ExitFile::create(dir.path()).unwrap();
         assert_eq!(read(dir.path()).unwrap(), None, "reserved is not written");
-        reserved.write(&record()).unwrap();
+        exit_file.write(&record()).unwrap();
         assert!(encode(&record()).len() <= EXIT_BYTES);
         let back = read(dir.path()).unwrap().unwrap();
         assert_eq!(back.observation.unwrap().exit.unwrap().code, Some(5));

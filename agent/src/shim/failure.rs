@@ -1,6 +1,6 @@
-//! The report of a child that failed to exec the command.
+//! The report that a forked child sends to its parent over a pipe when it fails to execute a runner's command.
 
-/// Bytes of a report: step, errno.
+/// The length of a report: the step and the errno, four bytes each.
 const FAILURE_BYTES: usize = 8;
 
 /// The step at which a command failed to start, as sent over the report pipe.
@@ -14,7 +14,7 @@ pub(super) enum StartStep {
 }
 
 impl StartStep {
-    /// What the child sends over the report pipe.
+    /// Encodes the report.
     pub(super) fn report(self, errno: i32) -> [u8; FAILURE_BYTES] {
         let mut bytes = [0; FAILURE_BYTES];
         bytes[..4].copy_from_slice(&self.number().to_le_bytes());
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reports_come_back() {
+    fn reports_round_trip() {
         for step in [
             StartStep::Namespace,
             StartStep::Terminal,

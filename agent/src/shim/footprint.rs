@@ -1,6 +1,6 @@
-//! Reduces a shim's memory use once it is idle.
+//! Reduces the memory use of a *shim*, the process that owns one runner's terminal, once it is idle. A host may run thousands of them.
 
-use super::fork::forget_pages;
+use super::fork::release_pages;
 
 /// Releases the code pages that are mapped now, most of them from startup. They are file-backed, and each is faulted back in, in about a
 /// microsecond, when it is needed.
@@ -11,6 +11,6 @@ pub(super) fn release_code_pages() {
         let Some((from, to)) = range else { continue };
         let number = |text| usize::from_str_radix(text, 16).unwrap_or(0);
         let (from, to) = (number(from), number(to));
-        forget_pages(from, to.saturating_sub(from));
+        release_pages(from, to.saturating_sub(from));
     }
 }

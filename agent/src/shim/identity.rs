@@ -1,5 +1,5 @@
-//! `shim.json`: identifies the processes of a directory. Written before the command execs, so that anything running can be found from
-//! here.
+//! `shim.json`, the file in a runner's directory that identifies its processes. The *shim* (the process that owns the runner's terminal
+//! and outlives the agent) writes it before the command execs, so an agent can always find a running command through this file.
 
 use std::ffi::CStr;
 use std::fs::{File, OpenOptions};
@@ -13,17 +13,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::epoch::{Epoch, RunnerKey};
 
-/// More than an identity ever takes: two paths of at most 4 KiB would, but ours are a tenth of that.
+/// The space that is allocated for the file. Its content is usually a tenth of this.
 const BLOCK_BYTES: u64 = 4096;
 
 /// Name of the file that a running shim holds locked.
 pub const LOCK: &str = "shim.lock";
 
-/// What a shim is called in the kernel's table, in every release.
+/// A shim's process name (`comm`), which is the same in every release.
 pub const PROCESS_NAME: &CStr = c"stratavore-shm";
 
-/// First word of its command line. Differs from the agent's name: a user who kills the agent by name means to leave every runner
-/// running.
+/// A shim's `argv[0]`. It differs from the agent's name, so that killing the agent by name leaves every runner running.
 pub const COMMAND_NAME: &str = "stratavore-shim";
 
 /// The file that a running shim holds locked; the kernel releases it however the shim dies.
@@ -36,7 +35,7 @@ fn path(dir: &Path) -> PathBuf {
     dir.join("shim.json")
 }
 
-/// The content.
+/// The content of `shim.json`. `incarnation` and `index` are the runner's *epoch*, which identifies this start of it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     pub protocol: u32,
@@ -44,23 +43,24 @@ pub struct Identity {
     pub incarnation: u64,
     pub index: u64,
     pub pid: i32,
-    /// With the pid it identifies the process uniquely.
+    /// The shim's start time in clock ticks since boot. Together with `pid` it identifies the process uniquely.
     pub start_ticks: u64,
     /// The process the shim waits for: the command, or the init of its namespace.
     pub child: i32,
-    /// With [`Self::child`] it identifies that process uniquely; 0 from shims that did not record it.
+    /// The start time of [`Self::child`]; 0 if an older shim did not record it.
     #[serde(default)]
     pub child_ticks: u64,
     pub boot_id: String,
     pub socket: PathBuf,
+    /// The mechanism that contains the runner's processes: `cgroup`, `pidns` or `weak`.
     pub fence: String,
-    /// Leaf of the v2 hierarchy; empty without one.
+    /// The runner's own cgroup v2 directory; empty without one.
     pub cgroup: PathBuf,
     pub started_at_unix_ms: i64,
 }
 
 impl Identity {
-    /// For an epoch of which only the name is known.
+    /// An identity without processes, for a runner of which only the key is known.
     #[must_use]
     pub(crate) fn unknown(key: &RunnerKey, boot_id: &str) -> Self {
         let Epoch { incarnation, index } = key.epoch();
@@ -81,11 +81,11 @@ impl Identity {
         }
     }
 
-    /// The sockets of the shim that keeps its files in `home`: one among the agent's sockets, and one beside its files, since a logout
-    /// may empty the first one's directory.
+    /// The two sockets of the shim that keeps its files in `home`: one in the agent's socket directory, and one in `home`, since a
+    /// logout may empty the socket directory.
     #[must_use]
     pub(crate) fn socket_paths(&self, home: &Path) -> Vec<PathBuf> {
-        vec![self.socket.clone(), super::listeners::beside(home)]
+        vec![self.socket.clone(), super::listeners::fallback_socket(home)]
     }
 
     /// Writes the file.
@@ -95,7 +95,7 @@ impl Identity {
     pub fn write(&self, dir: &Path) -> io::Result<()> {
         let mut file = open(dir)?;
         if file.metadata()?.len() > 0 {
-            // Torn: an attempt that never came to its exec.
+            // An earlier attempt, which never reached its exec, has left content behind.
             file.set_len(0)?;
         }
         file.write_all(&serde_json::to_vec(self)?)

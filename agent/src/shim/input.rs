@@ -1,4 +1,9 @@
-//! The input that users and scripts type into the program. Counted input is delivered once, across any number of connections.
+//! Passes the input of users and scripts to the runner's program. This file is part of the *shim*, the process that owns one runner's
+//! terminal and outlives the agent. A *viewer* is a client that is attached to the runner's terminal, and the *driver* is the one
+//! viewer that may type.
+//!
+//! Input may be *counted*: the client names an input id, and the shim counts the bytes that the program got under that id. The client
+//! can then resend after a lost connection, and no byte is typed twice.
 
 use stratavore_proto::typed::INPUT_ID_BYTES_MAX;
 use stratavore_proto::v1;
@@ -6,7 +11,7 @@ use stratavore_proto::v1;
 use super::program::INPUT_MAX;
 use super::queries::{Driver, QueryAction};
 use super::serve::Shim;
-use super::viewer::Counted;
+use super::viewer::CountedInput;
 use super::wire::{self, kind};
 use crate::clock::boottime_ms;
 
@@ -14,40 +19,41 @@ use crate::clock::boottime_ms;
 type Refusal = (&'static str, String);
 
 impl Shim {
-    /// Bytes as they come, from viewers that count nothing.
-    pub(super) fn input(&mut self, at: usize, body: &[u8]) {
-        if self.drives(at) {
+    /// Handles uncounted input from the connection `self.clients[index]`.
+    pub(super) fn input(&mut self, index: usize, body: &[u8]) {
+        if self.check_driver(index) {
             self.program.type_in(body);
         }
     }
 
     /// Counts this connection's input under the id that its viewer used on earlier connections; returns the count so far.
-    pub(super) fn count_input(&mut self, at: usize, id: &str) -> Option<u64> {
+    pub(super) fn count_input(&mut self, index: usize, id: &str) -> Option<u64> {
         if !is_id(id) {
             return None;
         }
-        self.clients[at].input = Some(Counted { id: id.to_owned(), is_news: false });
-        Some(self.begin(id))
+        self.clients[index].input = Some(CountedInput { id: id.to_owned(), count_changed: false });
+        Some(self.register_input_id(id))
     }
 
-    fn begin(&mut self, id: &str) -> u64 {
+    fn register_input_id(&mut self, id: &str) -> u64 {
         let inputs = self.clients.iter().filter_map(|client| client.input.as_ref());
         let connected: Vec<&str> = inputs.map(|input| input.id.as_str()).collect();
         self.taken.begin(id, |known| connected.contains(&known))
     }
 
-    /// Counted input. Bytes that cannot be passed to the program are not accepted, and the viewer keeps them.
-    pub(super) fn typed(&mut self, at: usize, body: &[u8]) {
+    /// Handles counted input. Bytes that cannot be passed to the program are not counted, so the viewer keeps them.
+    pub(super) fn typed(&mut self, index: usize, body: &[u8]) {
         let Some((offset, data)) = wire::parse_typed(body) else {
-            return self.clients[at].refuse("bad_request", "input without an offset");
+            return self.clients[index].refuse("bad_request", "input without an offset");
         };
-        if !self.drives(at) {
+        if !self.check_driver(index) {
             return;
         }
-        let Some(input) = &mut self.clients[at].input else {
-            return self.clients[at].refuse("bad_request", "attach with an input id to have input counted");
+        let Some(input) = &mut self.clients[index].input else {
+            return self.clients[index]
+                .refuse("bad_request", "attach with an input id to have input counted");
         };
-        input.is_news = true;
+        input.count_changed = true;
         let fresh = self.taken.fresh(&input.id, offset, data);
         if !self.finished && self.program.type_in(fresh) {
             self.taken.add(&input.id, fresh.len());
@@ -55,19 +61,22 @@ impl Shim {
     }
 
     /// Reports to the viewer how much of its input was accepted, if that has changed.
-    pub(super) fn tell_taken(&mut self, at: usize) {
-        let Some(input) = self.clients[at].input.as_mut().filter(|input| input.is_news) else { return };
-        input.is_news = false;
+    pub(super) fn send_input_count(&mut self, index: usize) {
+        let Some(input) = self.clients[index].input.as_mut().filter(|input| input.count_changed) else {
+            return;
+        };
+        input.count_changed = false;
         let offset = self.taken.of(&input.id).unwrap_or_default();
-        self.clients[at].push(wire::frame(kind::TAKEN, &v1::AttachTaken { offset }));
+        self.clients[index].push(wire::frame(kind::TAKEN, &v1::AttachTaken { offset }));
     }
 
-    /// Types the pending answers, and forwards to the driver the queries that only its terminal can answer.
+    /// Handles the program's terminal queries (such as the cursor position): types the answers that are ready, and forwards to the
+    /// driver the queries that only its real terminal can answer.
     pub(super) fn answer_queries(&mut self) {
         let mut client = self.clients.iter_mut().find(|client| Some(client.id) == self.driver);
         let driver = match &client {
-            Some(client) if client.answers => Driver::Terminal(client.id),
-            Some(_) => Driver::Mute,
+            Some(client) if client.answers_queries => Driver::Terminal(client.id),
+            Some(_) => Driver::CannotAnswer,
             None => Driver::Nobody,
         };
         let mut answers = String::new();
@@ -83,41 +92,41 @@ impl Shim {
         }
     }
 
-    /// End of input, from the driver.
-    pub(super) fn close_input(&mut self, at: usize) {
-        if self.drives(at) {
+    /// Closes the program's input, if the driver asks for it.
+    pub(super) fn close_input(&mut self, index: usize) {
+        if self.check_driver(index) {
             self.program.close_input();
         }
     }
 
-    /// Input without attaching.
-    pub(super) fn type_in(&mut self, at: usize, input: wire::Type) {
-        match self.type_for(&input.data, input.steal) {
-            Ok(()) => self.done(at),
-            Err((code, message)) => self.clients[at].refuse(code, &message),
+    /// Handles input from a client that is not attached.
+    pub(super) fn type_in(&mut self, index: usize, input: wire::Type) {
+        match self.try_type(&input.data, input.steal) {
+            Ok(()) => self.reply_done(index),
+            Err((code, message)) => self.clients[index].refuse(code, &message),
         }
     }
 
-    /// Input without attaching that may be a retry. Empty input only queries the count.
-    pub(super) fn type_once(&mut self, at: usize, once: wire::TypeOnce) {
+    /// Handles counted input from a client that is not attached. Empty input only queries the count.
+    pub(super) fn type_once(&mut self, index: usize, once: wire::TypeOnce) {
         let (id, input) = (once.request_id, once.input.unwrap_or_default());
         if !is_id(&id) {
-            return self.clients[at].refuse("bad_request", "a request id has 1 to 64 characters");
+            return self.clients[index].refuse("bad_request", "a request id has 1 to 64 characters");
         }
         let is_known = self.taken.of(&id).is_some();
         let fresh = if is_known { self.taken.fresh(&id, 0, &input.data) } else { input.data.as_slice() };
         if !fresh.is_empty() {
-            if let Err((code, message)) = self.type_for(fresh, input.steal) {
-                return self.clients[at].refuse(code, &message);
+            if let Err((code, message)) = self.try_type(fresh, input.steal) {
+                return self.clients[index].refuse(code, &message);
             }
-            self.begin(&id);
+            self.register_input_id(&id);
             self.taken.add(&id, fresh.len());
         }
         let offset = self.taken.of(&id).unwrap_or_default();
-        self.clients[at].push(wire::frame(kind::TAKEN, &v1::AttachTaken { offset }));
+        self.clients[index].push(wire::frame(kind::TAKEN, &v1::AttachTaken { offset }));
     }
 
-    fn type_for(&mut self, data: &[u8], steal: bool) -> Result<(), Refusal> {
+    fn try_type(&mut self, data: &[u8], steal: bool) -> Result<(), Refusal> {
         if self.finished {
             return Err(("runner_ended", "the command has ended".into()));
         }

@@ -1,5 +1,6 @@
-//! A shim's listening sockets: one among its agent's sockets, created before the command's first instruction, and one beside its files.
-//! The first is in a directory that a logout may empty; the second costs a file on the disk, so only long-running commands get it.
+//! The listening sockets of a *shim*, the process that owns one runner's terminal. The first is in the agent's socket directory, and is
+//! created before the command starts. A logout may empty that directory, so there is a second one in the runner's own directory.
+//! Creating it is a disk write, so it is delayed, and short commands never get it.
 
 use std::fs::{File, Permissions};
 use std::io;
@@ -13,18 +14,19 @@ use rustix::event::epoll;
 use super::SOCKET_PATH_MAX;
 
 /// Name of the socket in the runner's directory.
-const BESIDE: &str = "sock";
+const FALLBACK_SOCKET: &str = "sock";
 
-/// The socket in the directory that a shim keeps its files in.
-pub(crate) fn beside(dir: &Path) -> PathBuf {
-    dir.join(BESIDE)
+/// The path of the second socket, in the runner's directory `dir`.
+pub(crate) fn fallback_socket(dir: &Path) -> PathBuf {
+    dir.join(FALLBACK_SOCKET)
 }
 
-/// A path that fits a socket's address, however long `path` is; the handle has to live as long as it is used.
+/// Returns a path to the same file that is short enough for a socket address. It may go through /proc/self/fd, so the returned handle
+/// must stay open while the path is used.
 ///
 /// # Errors
 /// When the directory cannot be opened.
-pub(crate) fn short(path: &Path) -> io::Result<(PathBuf, Option<File>)> {
+pub(crate) fn short_socket_path(path: &Path) -> io::Result<(PathBuf, Option<File>)> {
     match (path.parent(), path.file_name()) {
         (Some(dir), Some(name)) if path.as_os_str().len() >= SOCKET_PATH_MAX => {
             let dir = File::open(dir)?;
@@ -34,31 +36,31 @@ pub(crate) fn short(path: &Path) -> io::Result<(PathBuf, Option<File>)> {
     }
 }
 
-/// Its listening sockets, polled as one.
+/// A shim's listening sockets, polled through one epoll descriptor.
 #[derive(Debug)]
 pub(super) struct Listeners {
-    any: OwnedFd,
+    epoll_fd: OwnedFd,
     listeners: Vec<UnixListener>,
-    /// Where the second one will be.
+    /// The path of the second socket, until it is created.
     second: Option<PathBuf>,
 }
 
 impl Listeners {
-    /// Listens at `socket`; if that fails, in `dir` immediately.
+    /// Listens at `socket`. If that fails, the second socket in `dir` is created at once instead.
     ///
     /// # Errors
     /// When neither can be made.
     pub(super) fn open(socket: &Path, dir: &Path) -> io::Result<Self> {
-        let any = epoll::create(epoll::CreateFlags::CLOEXEC)?;
-        let mut listeners = Self { any, listeners: Vec::new(), second: None };
+        let epoll_fd = epoll::create(epoll::CreateFlags::CLOEXEC)?;
+        let mut listeners = Self { epoll_fd, listeners: Vec::new(), second: None };
         match listeners.add(socket) {
-            Ok(()) => listeners.second = Some(beside(dir)),
-            Err(_) => listeners.add(&beside(dir))?,
+            Ok(()) => listeners.second = Some(fallback_socket(dir)),
+            Err(_) => listeners.add(&fallback_socket(dir))?,
         }
         Ok(listeners)
     }
 
-    /// Runs once. Without it a lost socket is lost permanently; the runner keeps running regardless.
+    /// Creates the second socket; later calls do nothing. An error is ignored, since the runner runs without it.
     pub(super) fn open_second(&mut self) {
         if let Some(path) = self.second.take() {
             drop(self.add(&path));
@@ -70,12 +72,12 @@ impl Listeners {
     /// # Errors
     /// File system errors.
     fn add(&mut self, path: &Path) -> io::Result<()> {
-        let (path, _dir) = short(path)?;
+        let (path, _dir) = short_socket_path(path)?;
         drop(std::fs::remove_file(&path));
         let listener = UnixListener::bind(&path)?;
         std::fs::set_permissions(&path, Permissions::from_mode(0o600))?;
         listener.set_nonblocking(true)?;
-        epoll::add(&self.any, &listener, epoll::EventData::new_u64(0), epoll::EventFlags::IN)?;
+        epoll::add(&self.epoll_fd, &listener, epoll::EventData::new_u64(0), epoll::EventFlags::IN)?;
         self.listeners.push(listener);
         Ok(())
     }
@@ -98,7 +100,7 @@ impl Listeners {
 
 impl AsFd for Listeners {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.any.as_fd()
+        self.epoll_fd.as_fd()
     }
 }
 
@@ -107,15 +109,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_door_leads_in_however_long_its_path_is() {
-        let place = tempfile::tempdir().unwrap();
-        let dir = place.path().join("x".repeat(120));
+    fn both_sockets_accept_connections_however_long_their_paths_are() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path().join("x".repeat(120));
         std::fs::create_dir(&dir).unwrap();
-        let socket = place.path().join("first");
+        let socket = temp.path().join("first");
         let mut listeners = Listeners::open(&socket, &dir).unwrap();
         listeners.open_second();
-        for path in [socket, beside(&dir)] {
-            let (short, _dir) = short(&path).unwrap();
+        for path in [socket, fallback_socket(&dir)] {
+            let (short, _dir) = short_socket_path(&path).unwrap();
             let _stream = UnixStream::connect(short).unwrap();
             assert!(listeners.accept().is_ok());
             assert_eq!(listeners.accept().unwrap_err().kind(), io::ErrorKind::WouldBlock);
@@ -123,10 +125,10 @@ mod tests {
     }
 
     #[test]
-    fn without_the_agents_directory_the_shim_is_reached_beside_its_files() {
-        let place = tempfile::tempdir().unwrap();
-        let listeners = Listeners::open(&place.path().join("gone/first"), place.path()).unwrap();
-        let _stream = UnixStream::connect(beside(place.path())).unwrap();
+    fn without_the_socket_directory_the_shim_listens_in_its_own_directory() {
+        let temp = tempfile::tempdir().unwrap();
+        let listeners = Listeners::open(&temp.path().join("gone/first"), temp.path()).unwrap();
+        let _stream = UnixStream::connect(fallback_socket(temp.path())).unwrap();
         assert!(listeners.accept().is_ok());
     }
 }

@@ -1,8 +1,12 @@
-//! The process between the agent and one runner: owns the terminal, the log, the screen and the process tree.
+//! The *shim*: the process that supervises one runner. It owns the runner's terminal, output log, emulated screen and process tree, and
+//! it outlives the agent.
 //!
-//! It is the same binary as the agent, entered before any runtime exists, and it outlives the agent. One thread, one `poll` loop. Its
-//! start order comes as one message on stdin; its readiness goes out on stdout; from then on it is reachable only through a unix socket,
-//! and its directory holds all its state: `shim.lock` (held for life), `shim.json`, `exit`, `log/`.
+//! It is the same binary as the agent, but has no async runtime: one thread runs one `poll` loop. It reads its start request, the
+//! [`Order`], from stdin and answers with a [`Readiness`] on stdout. From then on it is reachable only through a Unix socket. Its
+//! directory holds all its state: `shim.lock` (locked while it lives), `shim.json`, `exit` and `log/`.
+//!
+//! Shims are usually forked by the *zygote*, a small helper process. A *fence* (a cgroup or PID namespace) keeps the runner's processes
+//! together. With a cgroup, the shim's parent stays as its *guardian*, and kills the cgroup when the shim dies.
 
 mod clients;
 pub(crate) mod countdown;
@@ -43,7 +47,7 @@ use rustix::fs::FlockOperation;
 use rustix::io::Errno;
 
 use deadline::Deadline;
-use exit::Reserved;
+use exit::ExitFile;
 use fence::{Fence, descendants::Stat, guardian};
 use fork::Side;
 use identity::Identity;
@@ -56,13 +60,13 @@ use state::State;
 use stratavore_screen::{DEFAULT_SIZE, Screen, Size};
 use wire::{Order, Readiness};
 
-/// A shim's OOM score adjustment: it is small, and the last process that knows how a runner ended.
+/// A shim's `oom_score_adj`. The kernel should spare it: it is small, and only it can record how the runner ended.
 const OOM_SCORE_ADJ: &str = "-900";
 
 /// Longest path of a unix socket, the terminating zero included.
 pub const SOCKET_PATH_MAX: usize = 108;
 
-/// Where a process that becomes a shim comes from.
+/// How this process was started.
 #[derive(Debug)]
 enum Origin {
     /// Exec'd by the agent, which waits for it.
@@ -78,40 +82,44 @@ pub fn main() -> ! {
 
 /// Takes the order from stdin and becomes a shim.
 fn run(origin: Origin) -> ! {
-    let code = match begin(origin) {
+    let code = match start(origin) {
         Ok(()) => 0,
         Err(error) => {
-            say(&Readiness { error: diagnosis::system(&error), ..Default::default() });
+            send_readiness(&Readiness { error: diagnosis::system(&error), ..Default::default() });
             1
         }
     };
     fork::exit_now(code)
 }
 
-/// Tells the agent through stdout, which is a pipe it reads to the end.
-fn say(readiness: &Readiness) {
-    // An agent that died meanwhile adopts from the directory.
+/// Sends the answer to the agent, which reads stdout to its end.
+fn send_readiness(readiness: &Readiness) {
+    // If the agent has died meanwhile, the next one finds the state in the directory.
     drop(io::stdout().write_all(&readiness.encode_to_vec()).and_then(|()| io::stdout().flush()));
 }
 
-/// In the process that the agent spawned or its zygote forked: read the order, take the directory, detach.
-fn begin(origin: Origin) -> io::Result<()> {
+/// Reads the order, locks the directory, detaches from the agent, sets up the fence, and runs the shim.
+fn start(origin: Origin) -> io::Result<()> {
     let order = read_order()?;
     let dir = PathBuf::from(&order.dir);
-    let Some(lock) = take(&dir)? else {
-        say(&Readiness { taken: true, error: "the directory is taken".into(), ..Default::default() });
+    let Some(lock) = lock_unused_dir(&dir)? else {
+        send_readiness(&Readiness {
+            taken: true,
+            error: "the directory is taken".into(),
+            ..Default::default()
+        });
         return Ok(());
     };
     match origin {
         Origin::Spawned => {
             if let Side::Parent(_) = fork::fork()? {
-                // The agent waits for this one only.
+                // The parent exits at once: the agent waits for it, and the child continues as the shim.
                 return Ok(());
             }
             fork::ignore_hangups();
             fork::minimize_memory();
         }
-        // The rest was done once for all shims, before the fork.
+        // The zygote has already set up signals and memory.
         Origin::Forked(Some(title)) => title.write(&order),
         Origin::Forked(None) => {}
     }
@@ -119,21 +127,21 @@ fn begin(origin: Origin) -> io::Result<()> {
     let fence = Fence::prepare(&order.fence.clone().unwrap_or_default());
     let fence = match fence {
         Ok(fence) => fence,
-        Err(error) => return refuse(&order, &dir, "limits_refused", error.to_string()),
+        Err(error) => return record_refusal(&order, &dir, "limits_refused", error.to_string()),
     };
-    let Some(leaf) = &fence.leaf else { return shim(order, &dir, fence, lock, None) };
-    // This applies to the guardian: the shim makes itself a subreaper separately.
+    let Some(leaf) = &fence.leaf else { return run_shim(order, &dir, fence, lock, None) };
+    // This process becomes the guardian. The setting is not inherited, so the shim makes itself a subreaper too.
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
-    let (lifeline, held) = rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC)?;
+    let (read_end, write_end) = rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC)?;
     match fork::fork()? {
         Side::Parent(shim) => {
-            drop((held, lock));
-            guardian::watch(lifeline, leaf, shim)
+            drop((write_end, lock));
+            guardian::watch(read_end, leaf, shim)
         }
         Side::Child => {
-            drop(lifeline);
+            drop(read_end);
             rustix::process::setsid()?;
-            shim(order, &dir, fence, lock, Some(held))
+            run_shim(order, &dir, fence, lock, Some(write_end))
         }
     }
 }
@@ -152,8 +160,9 @@ fn read_order() -> io::Result<Order> {
     Ok(order)
 }
 
-/// Locks the directory permanently; `None` when another shim has it or an epoch has already ended in it (P2).
-fn take(dir: &Path) -> io::Result<Option<File>> {
+/// Locks the directory. Returns `None` if another shim holds it or a command has already been started in it, which must not happen
+/// twice (rule P2 in docs/protocol.md).
+fn lock_unused_dir(dir: &Path) -> io::Result<Option<File>> {
     let lock = open_lock(dir)?;
     match rustix::fs::flock(&lock, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => {}
@@ -176,18 +185,25 @@ fn is_allowed(stream: &UnixStream) -> bool {
 }
 
 /// Durably records a failed start, and reports it.
-fn refuse(order: &Order, dir: &Path, reason: &str, message: String) -> io::Result<()> {
+fn record_refusal(order: &Order, dir: &Path, reason: &str, message: String) -> io::Result<()> {
     let mut state = State::starting(order.runner.clone(), order.epoch, order.boot_id.clone());
     state.failed(reason, message, log::wall_ms());
-    let reserved = Reserved::create(dir)?;
-    reserved.write(state.record())?;
-    reserved.sync()?;
-    say(&Readiness { record: Some(state.record().clone()), ..Default::default() });
+    let exit_file = ExitFile::create(dir)?;
+    exit_file.write(state.record())?;
+    exit_file.sync()?;
+    send_readiness(&Readiness { record: Some(state.record().clone()), ..Default::default() });
     Ok(())
 }
 
-/// The shim proper: everything up to readiness, then the loop. `lock` and `lifeline` are held for life.
-fn shim(mut order: Order, dir: &Path, fence: Fence, lock: File, lifeline: Option<OwnedFd>) -> io::Result<()> {
+/// Starts the command, answers the agent, and runs the loop. `lock` and `guardian_pipe` stay open until the shim exits; the guardian
+/// waits for that pipe to close.
+fn run_shim(
+    mut order: Order,
+    dir: &Path,
+    fence: Fence,
+    lock: File,
+    guardian_pipe: Option<OwnedFd>,
+) -> io::Result<()> {
     fork::set_name(identity::PROCESS_NAME);
     record_panics(dir);
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
@@ -196,16 +212,17 @@ fn shim(mut order: Order, dir: &Path, fence: Fence, lock: File, lifeline: Option
     let signals = fork::signal_fd()?;
     let prepared = prepare(&order, dir);
     if prepared.is_err() {
-        // The epoch may be started again: its next shim must find no leaf that this one's guardian still empties.
+        // The agent may retry this start. Remove the cgroup now, so that the next shim does not use one that this shim's guardian is
+        // about to kill.
         fence.remove();
         remove_socket(&order);
     }
-    let Prepared { reserved, log, listeners, mut deadline } = prepared?;
+    let Prepared { exit_file, log, listeners, mut deadline } = prepared?;
     let (log_dir, size) = (log.dir().to_owned(), size(&order));
     let mut state = State::starting(order.runner.clone(), order.epoch, order.boot_id.clone());
     let mut started = launch(&order, dir, &fence, size, &oom_score_adj, &deadline);
     if started.as_ref().is_err_and(|failure| failure.namespace) {
-        // The host advertised a namespace but refuses one (a container's /proc, for instance): start with the weak fence instead.
+        // The host reported that it supports PID namespaces but refuses one (a container may forbid mounting /proc): start without it.
         order.fence.get_or_insert_default().pid_namespace = false;
         started = launch(&order, dir, &fence, size, &oom_score_adj, &deadline);
     }
@@ -214,12 +231,12 @@ fn shim(mut order: Order, dir: &Path, fence: Fence, lock: File, lifeline: Option
         Err(failure) => {
             fence.remove();
             remove_socket(&order);
-            return fail(state, &reserved, failure);
+            return record_failure(state, &exit_file, failure);
         }
     };
     state.running(&identity.fence, identity.started_at_unix_ms, program.command);
-    say(&Readiness { record: Some(state.record().clone()), ..Default::default() });
-    deadline.note();
+    send_readiness(&Readiness { record: Some(state.record().clone()), ..Default::default() });
+    deadline.write_file();
     fork::silence_stdio()?;
     let screen = order.tty.then(|| Screen::new(size));
     let queries = Queries::new(order.rows > 0, crate::clock::boottime_ms());
@@ -233,39 +250,39 @@ fn shim(mut order: Order, dir: &Path, fence: Fence, lock: File, lifeline: Option
         queries,
         log,
         log_dir,
-        reserved,
+        exit_file,
         state,
         kill_grace_ms,
         deadline,
     });
     shim.run(&signals, listeners)?;
-    for socket_path in [PathBuf::from(socket), listeners::beside(dir)] {
+    for socket_path in [PathBuf::from(socket), listeners::fallback_socket(dir)] {
         drop(std::fs::remove_file(socket_path));
     }
-    drop((lock, lifeline));
+    drop((lock, guardian_pipe));
     Ok(())
 }
 
 /// The resources that must exist before the command is forked.
 struct Prepared {
-    reserved: Reserved,
+    exit_file: ExitFile,
     log: LogWriter,
     listeners: Listeners,
     deadline: Deadline,
 }
 
-/// Nothing has run when this fails, so nothing has ended.
+/// Creates those resources. If this fails, no exit record is written, so the start can be retried.
 fn prepare(order: &Order, dir: &Path) -> io::Result<Prepared> {
     identity::reserve(dir)?;
     Ok(Prepared {
         deadline: Deadline::arm(order.lease.unwrap_or_default(), order.kill_grace_ms, dir)?,
-        reserved: Reserved::create(dir)?,
+        exit_file: ExitFile::create(dir)?,
         log: LogWriter::open(&log::dir(dir), limits(order))?,
         listeners: Listeners::open(Path::new(&order.socket), dir)?,
     })
 }
 
-/// Starts the command; its identity is on disk before it execs.
+/// Starts the command. `shim.json` is written before the command execs.
 fn launch(
     order: &Order,
     dir: &Path,
@@ -276,11 +293,11 @@ fn launch(
 ) -> Result<(Program, Identity), StartFailure> {
     let mut identity = None;
     let program = Program::start(order, fence, size, oom_score_adj, |child, kind| {
-        let made = identify(order, child.as_raw_pid(), kind);
-        made.write(dir)?;
-        // P10: the last check before the gate opens.
+        let created = identify(order, child.as_raw_pid(), kind);
+        created.write(dir)?;
+        // The last check of the deadline before the command may exec (rule P10).
         deadline.check()?;
-        identity = Some(made);
+        identity = Some(created);
         Ok(())
     })
     .map_err(|failure| if deadline.is_over() { deadline::too_late() } else { failure })?;
@@ -290,17 +307,17 @@ fn launch(
     }
 }
 
-/// A shim has no log: should it ever panic, the reason is left in its directory.
+/// Writes the message of a panic to the runner's directory, since a shim has no log of its own.
 fn record_panics(dir: &Path) {
     let path = dir.join("shim.panic");
     std::panic::set_hook(Box::new(move |panic| drop(std::fs::write(&path, format!("{panic}\n")))));
 }
 
-fn fail(mut state: State, reserved: &Reserved, failure: StartFailure) -> io::Result<()> {
+fn record_failure(mut state: State, exit_file: &ExitFile, failure: StartFailure) -> io::Result<()> {
     state.failed(failure.reason, failure.message, log::wall_ms());
-    reserved.write(state.record())?;
-    reserved.sync()?;
-    say(&Readiness { record: Some(state.record().clone()), ..Default::default() });
+    exit_file.write(state.record())?;
+    exit_file.sync()?;
+    send_readiness(&Readiness { record: Some(state.record().clone()), ..Default::default() });
     Ok(())
 }
 
@@ -346,7 +363,7 @@ fn identify(order: &Order, child: i32, kind: fence::Kind) -> Identity {
     }
 }
 
-/// Lowers our own score if that is allowed; returns the value to restore for the command.
+/// Lowers this process's `oom_score_adj` if that is allowed; returns the previous value, for the command.
 fn lower_oom_score() -> Option<Vec<u8>> {
     let path = "/proc/self/oom_score_adj";
     let before = std::fs::read(path).ok()?;

@@ -1,17 +1,17 @@
-//! Prepares a runner's directory before anything runs in it: every file that a shim would have to create before the command's first
-//! instruction exists, empty. Each file created costs a wait for whatever the file system is committing, up to milliseconds; opening one
-//! costs none.
+//! Prepares a runner's directory ahead of its start. It creates, empty, every file that the *shim* (the process that owns the runner's
+//! terminal) needs before it starts the command. Creating a file can wait milliseconds for the file system's journal, whereas opening
+//! an existing one does not.
 
 use std::fs::DirBuilder;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-use super::exit::Reserved;
+use super::exit::ExitFile;
 use super::identity;
 use super::log::{self, writer::LogWriter};
 
-/// Creates it. To the shim and to adoption it means the same as an empty directory: nothing ever ran here.
+/// Creates the directory and its files. The shim and the agent treat it like an empty directory: nothing has run in it.
 ///
 /// # Errors
 /// File system errors; files created up to then remain.
@@ -19,7 +19,7 @@ pub fn make(dir: &Path) -> io::Result<()> {
     DirBuilder::new().mode(0o700).create(dir)?;
     super::open_lock(dir)?;
     identity::reserve(dir)?;
-    Reserved::create(dir)?;
+    ExitFile::create(dir)?;
     LogWriter::open(&log::dir(dir), log::writer::Limits::default())?;
     Ok(())
 }
@@ -31,14 +31,14 @@ mod tests {
     use crate::shim::identity::Identity;
 
     #[test]
-    fn a_blank_directory_says_that_nothing_ran_and_can_be_taken_once() {
+    fn a_prepared_directory_counts_as_unused_and_can_be_locked_once() {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path().join("blank");
         make(&dir).unwrap();
         assert!(exit::read(&dir).unwrap().is_none());
         assert!(Identity::read(&dir).unwrap().is_none());
-        let lock = crate::shim::take(&dir).unwrap();
+        let lock = crate::shim::lock_unused_dir(&dir).unwrap();
         assert!(lock.is_some());
-        assert!(crate::shim::take(&dir).unwrap().is_none(), "held");
+        assert!(crate::shim::lock_unused_dir(&dir).unwrap().is_none(), "held");
     }
 }

@@ -1,4 +1,8 @@
-//! The command of one epoch: how it is started, and the ends of its terminal or pipes.
+//! Starts a runner's command, and reads and writes its terminal or pipes. This file is part of the *shim*, the process that owns one
+//! runner's terminal and outlives the agent.
+//!
+//! An [`Order`] is the agent's request to start the command. The *fence* keeps the command's processes together: a cgroup (its *leaf*),
+//! or a PID namespace whose pid 1 is our own *init* process.
 
 use std::collections::VecDeque;
 use std::ffi::CString;
@@ -21,33 +25,34 @@ use super::fence::{Fence, Kind};
 use super::fork::child::{Child, Namespaces};
 use super::wire::{Order, Stream};
 
-/// Input waiting for a program that does not read; above it the driver's connection is not read either.
+/// The most input that is queued for a program that does not read. Above it the shim stops reading from the client that types.
 pub(super) const INPUT_MAX: usize = 64 * 1024;
 
-/// What a terminal hands out at once when more is waiting.
+/// How much one read from a terminal returns when more is waiting. Output of at least this size is a *burst*.
 const BURST_BYTES: usize = 4 * 1024 - 1;
 
-/// How long the next piece of a burst may take. A program in full flow writes one every 50 us.
+/// How long to wait for the next piece of a burst. A program that writes at full speed produces one every 50 µs.
 const BURST_PAUSE: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000 };
 
 /// A started command.
 #[derive(Debug)]
 pub(super) struct Program {
-    /// What the shim waits for: the command, or the init of its PID namespace.
-    pub(super) waited: Pid,
+    /// The shim's child: the command, or the init of its PID namespace.
+    pub(super) child_pid: Pid,
     /// The command's pid in the host's namespace.
     pub(super) command: i32,
     pub(super) kind: Kind,
     ends: Ends,
     input: VecDeque<u8>,
     close_input: bool,
-    /// Where an init reports the command's end.
+    /// The pipe on which the init reports the command's exit.
     pub(super) init_report: Option<OwnedFd>,
 }
 
+/// The shim's ends of the command's terminal or pipes.
 #[derive(Debug)]
 enum Ends {
-    /// The slave is held, too: a program that closes and reopens its terminal must not hang it up.
+    /// The shim keeps the slave open too, so that a program that closes and reopens its terminal causes no hangup.
     Tty {
         master: OwnedFd,
         slave: Option<OwnedFd>,
@@ -65,7 +70,7 @@ pub(super) struct StartFailure {
     /// `program_missing`, `workdir_missing` or `start_failed`.
     pub(super) reason: &'static str,
     pub(super) message: String,
-    /// The namespace could not be made; the command itself may well start without one.
+    /// Whether creating the namespace failed; the command may still start without one.
     pub(super) namespace: bool,
 }
 
@@ -88,8 +93,8 @@ impl From<Errno> for StartFailure {
 }
 
 impl Program {
-    /// Starts the command. `ready` is called when its process exists but has not exec'd yet: what it writes is on disk
-    /// before the first instruction of the command.
+    /// Starts the command. `ready` is called when the process exists but has not exec'd yet, so whatever `ready` writes is there before
+    /// the command runs.
     pub(super) fn start(
         order: &Order,
         fence: &Fence,
@@ -98,13 +103,13 @@ impl Program {
         ready: impl FnOnce(Pid, Kind) -> io::Result<()>,
     ) -> Result<Self, StartFailure> {
         let (ends, child_ends) = open_ends(order.tty, size)?;
-        let (gate, gate_key) = pipe()?;
+        let (gate, gate_writer) = pipe()?;
         let (report, reporter) = pipe()?;
         let (init_report, init_reporter) = pipe()?;
-        let (namespaces, kind) = choose(order, fence);
-        let joins = open_joins(order)?;
+        let (namespaces, kind) = choose_fence(order, fence);
+        let joins = open_v1_cgroups(order)?;
         let child = Child {
-            programs: search(order)?,
+            programs: program_candidates(order)?,
             argv: strings(order.command.iter().map(String::as_bytes))?,
             env: environment(order)?,
             workdir: string(order.workdir.as_bytes())?,
@@ -120,21 +125,22 @@ impl Program {
             maps: maps(),
             uid: order.uid,
         };
-        let (waited, kind) = spawn(child, kind).map_err(|error| StartFailure {
+        let (child_pid, kind) = spawn(child, kind).map_err(|error| StartFailure {
             namespace: namespaces != Namespaces::Shared,
             ..StartFailure::from(error)
         })?;
         drop((reporter, init_reporter));
         let slave = child_ends.keep_slave();
-        ready(waited, kind)?;
-        rustix::io::write(&gate_key, b"g")?;
-        exec_result(report, order, waited)?;
-        let command = if namespaces == Namespaces::Shared { waited.as_raw_pid() } else { child_of(waited) };
+        ready(child_pid, kind)?;
+        rustix::io::write(&gate_writer, b"g")?;
+        exec_result(report, order, child_pid)?;
+        let command =
+            if namespaces == Namespaces::Shared { child_pid.as_raw_pid() } else { child_of(child_pid) };
         let ends = ends.with_slave(slave);
         ends.make_nonblocking()?;
         let init_report = (namespaces != Namespaces::Shared).then_some(init_report);
         let mut program =
-            Self { waited, command, kind, ends, input: VecDeque::new(), close_input: false, init_report };
+            Self { child_pid, command, kind, ends, input: VecDeque::new(), close_input: false, init_report };
         if order.no_stdin {
             program.close_input();
         }
@@ -156,8 +162,8 @@ impl Program {
         first.into_iter().chain(second.map(|fd| (Stream::Err, fd.as_fd())))
     }
 
-    /// Reads the available output, up to a full buffer: a terminal returns 4 KiB at a time, and log, screen and viewers cost far less
-    /// per byte in larger pieces. So in a burst it waits a moment for more; a key's echo is not a burst.
+    /// Reads the available output, up to a full buffer. A terminal returns 4 KiB at a time, and larger pieces are far cheaper to
+    /// process, so in a burst this waits a moment for more. Small output, such as the echo of a key, is returned at once.
     pub(super) fn read(&mut self, stream: Stream, buffer: &mut [u8]) -> usize {
         let mut filled = 0;
         while filled < buffer.len() {
@@ -169,7 +175,7 @@ impl Program {
                 }
                 Ok(read) => filled += read,
                 Err(Errno::INTR) => {}
-                Err(Errno::AGAIN) if filled >= BURST_BYTES && more_comes(fd) => {}
+                Err(Errno::AGAIN) if filled >= BURST_BYTES && has_more_soon(fd) => {}
                 Err(_) => break,
             }
         }
@@ -185,8 +191,8 @@ impl Program {
         }
     }
 
-    /// Closes the terminal's other end, so that reading ends when everything has been read.
-    pub(super) fn release(&mut self) {
+    /// Closes the shim's copy of the terminal's slave, so that reads reach end of file after the last output.
+    pub(super) fn close_slave(&mut self) {
         if let Ends::Tty { slave, .. } = &mut self.ends {
             *slave = None;
         }
@@ -259,7 +265,7 @@ impl Program {
             Ends::Tty { master, .. } => rustix::termios::tcgetpgrp(master).ok(),
             Ends::Pipes { .. } => None,
         };
-        // Without a terminal, or when its foreground is in another namespace: the command's own group.
+        // Use the command's own group if there is no terminal, or if its foreground group is in another PID namespace.
         if let Some(group) = foreground.or_else(|| Pid::from_raw(self.command)) {
             rustix::process::kill_process_group(group, Signal::INT).ok();
         }
@@ -267,9 +273,9 @@ impl Program {
 }
 
 impl Ends {
-    fn with_slave(self, held: Option<OwnedFd>) -> Self {
+    fn with_slave(self, open_slave: Option<OwnedFd>) -> Self {
         match self {
-            Self::Tty { master, .. } => Self::Tty { master, slave: held },
+            Self::Tty { master, .. } => Self::Tty { master, slave: open_slave },
             pipes @ Self::Pipes { .. } => pipes,
         }
     }
@@ -288,7 +294,7 @@ impl Ends {
     }
 }
 
-/// The command's ends.
+/// The command's ends of its terminal or pipes.
 enum ChildEnds {
     Tty(OwnedFd),
     Pipes([OwnedFd; 3]),
@@ -310,7 +316,7 @@ impl ChildEnds {
     }
 }
 
-fn more_comes(fd: BorrowedFd<'_>) -> bool {
+fn has_more_soon(fd: BorrowedFd<'_>) -> bool {
     poll(&mut [PollFd::from_borrowed_fd(fd, PollFlags::IN)], Some(&BURST_PAUSE)).is_ok_and(|ready| ready > 0)
 }
 
@@ -320,10 +326,10 @@ fn open_ends(tty: bool, size: Size) -> io::Result<(Ends, ChildEnds)> {
         let master = rustix::pty::openpt(flags)?;
         rustix::pty::grantpt(&master)?;
         rustix::pty::unlockpt(&master)?;
-        // Needs no path, so it works in any mount namespace.
+        // This ioctl opens the slave without a path, so it works in any mount namespace.
         let slave = rustix::pty::ioctl_tiocgptpeer(&master, flags)?;
         set_size(&master, size);
-        // Else Backspace at a plain prompt removes one byte of a character.
+        // Without IUTF8, Backspace at a plain prompt would remove only one byte of a multi-byte character.
         let mut modes = tcgetattr(&slave)?;
         modes.input_modes |= InputModes::IUTF8;
         tcsetattr(&slave, OptionalActions::Now, &modes)?;
@@ -345,7 +351,7 @@ fn pipe() -> io::Result<(OwnedFd, OwnedFd)> {
     Ok(rustix::pipe::pipe_with(PipeFlags::CLOEXEC)?)
 }
 
-fn choose(order: &Order, fence: &Fence) -> (Namespaces, Kind) {
+fn choose_fence(order: &Order, fence: &Fence) -> (Namespaces, Kind) {
     let wanted = order.fence.clone().unwrap_or_default();
     if fence.leaf.is_some() {
         (Namespaces::Shared, Kind::Cgroup)
@@ -356,7 +362,8 @@ fn choose(order: &Order, fence: &Fence) -> (Namespaces, Kind) {
     }
 }
 
-/// Forks; a kernel that refuses the leaf (not delegated) gets a second try without it.
+/// Forks the child. If the kernel refuses to start it in the leaf (the cgroup is not delegated to us), this tries again without the
+/// leaf.
 fn spawn(mut child: Child<'_>, kind: Kind) -> io::Result<(Pid, Kind)> {
     match child.spawn() {
         Ok(pid) => Ok((pid, kind)),
@@ -368,7 +375,7 @@ fn spawn(mut child: Child<'_>, kind: Kind) -> io::Result<(Pid, Kind)> {
     }
 }
 
-fn open_joins(order: &Order) -> io::Result<Vec<OwnedFd>> {
+fn open_v1_cgroups(order: &Order) -> io::Result<Vec<OwnedFd>> {
     let dirs = order.fence.iter().flat_map(|fence| &fence.join);
     let open =
         |dir: &String| std::fs::OpenOptions::new().write(true).open(Path::new(dir).join("cgroup.procs"));
@@ -381,12 +388,12 @@ fn maps() -> (Vec<u8>, Vec<u8>) {
 }
 
 /// Waits for the exec: an empty report means that it happened.
-fn exec_result(report: OwnedFd, order: &Order, waited: Pid) -> Result<(), StartFailure> {
+fn exec_result(report: OwnedFd, order: &Order, child_pid: Pid) -> Result<(), StartFailure> {
     let mut bytes = Vec::new();
     std::fs::File::from(report).read_to_end(&mut bytes)?;
     let Some((step, errno)) = failure::read(&bytes) else { return Ok(()) };
-    // The child is on its way out; the caller's tree must be empty when it reports the failure.
-    rustix::process::waitpid(Some(waited), rustix::process::WaitOptions::empty()).ok();
+    // The child is exiting. Reap it, so that no process is left when the failure is reported.
+    rustix::process::waitpid(Some(child_pid), rustix::process::WaitOptions::empty()).ok();
     let error = io::Error::from_raw_os_error(errno);
     let diagnosed = |(reason, message)| StartFailure::new(reason, message);
     Err(match step {
@@ -403,12 +410,12 @@ fn exec_result(report: OwnedFd, order: &Order, waited: Pid) -> Result<(), StartF
     })
 }
 
-/// The only child of an init, as the host numbers it.
+/// The pid, in the host's namespace, of the init's only child.
 fn child_of(init: Pid) -> i32 {
     super::fence::descendants::descendants(init.as_raw_pid()).first().copied().unwrap_or(init.as_raw_pid())
 }
 
-fn search(order: &Order) -> Result<Vec<CString>, StartFailure> {
+fn program_candidates(order: &Order) -> Result<Vec<CString>, StartFailure> {
     if order.command.first().is_none_or(String::is_empty) {
         return Err(StartFailure::new("program_missing", "the command is empty".into()));
     }

@@ -1,6 +1,9 @@
-//! Keeps the answers to a program's queries in query order, although the emulator answers some immediately and the driver's terminal
-//! others a round trip later. Programs end their queries with one that every terminal answers, and treat any query unanswered by then as
-//! unsupported. Pure: no clock, no I/O.
+//! Orders the answers to a program's terminal queries, the escape sequences that ask for things like the cursor position or colours.
+//! This module has no clock and does no I/O.
+//!
+//! The built-in terminal emulator answers some queries immediately. Others are relayed to the real terminal of the *driver*, the
+//! attached client that may type, and are answered a round trip later. Answers must still arrive in query order: programs end their
+//! queries with one that every terminal answers, and treat any query unanswered by then as unsupported.
 
 use std::collections::VecDeque;
 
@@ -10,32 +13,34 @@ use stratavore_screen::Reply;
 /// How long answers are held back for a terminal, or for the person who has launched the program to attach.
 const TIMEOUT_MS: u64 = 2_000;
 
-/// A program that asks faster than it is answered gets no more.
+/// The most queries that wait; further ones are dropped.
 const WAITING_MAX: usize = 512;
 
-/// Who could answer.
+/// Whether there is a driver that can answer queries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Driver {
     Nobody,
-    /// A pipe, or an older program.
-    Mute,
-    /// By the id of its connection.
+    /// The driver has no terminal, or is an older client that does not relay queries.
+    CannotAnswer,
+    /// The driver has a terminal; the number is the id of its connection.
     Terminal(u64),
 }
 
-/// What to do.
+/// What the caller must do next.
 #[derive(Debug, PartialEq)]
 pub(super) enum QueryAction {
+    /// Type this answer into the program.
     Type(String),
+    /// Relay this query to the driver.
     Ask(AttachQuery),
 }
 
-/// See the module.
+/// The queue of queries that have not been answered or relayed yet.
 #[derive(Debug)]
 pub(super) struct Queries {
     waiting: VecDeque<Reply>,
     /// The id of the last query that was relayed.
-    asked: u64,
+    last_query_id: u64,
     /// Whose answer is awaited and until when; `Nobody` while waiting for the first driver.
     awaited: Option<(Driver, u64)>,
     /// A terminal that has timed out is not waited for until it answers again.
@@ -43,21 +48,21 @@ pub(super) struct Queries {
 }
 
 impl Queries {
-    /// `expects_driver`: the program was launched from a terminal, which attaches next.
+    /// Creates an empty queue. `expects_driver` says that the program was launched from a terminal, which will attach shortly.
     pub(super) fn new(expects_driver: bool, now_ms: u64) -> Self {
         let awaited = expects_driver.then_some((Driver::Nobody, now_ms + TIMEOUT_MS));
-        Self { waiting: VecDeque::new(), asked: 0, awaited, slow: None }
+        Self { waiting: VecDeque::new(), last_query_id: 0, awaited, slow: None }
     }
 
     pub(super) fn push(&mut self, replies: Vec<Reply>) {
-        let room = WAITING_MAX - self.waiting.len();
-        self.waiting.extend(replies.into_iter().take(room));
+        let capacity = WAITING_MAX - self.waiting.len();
+        self.waiting.extend(replies.into_iter().take(capacity));
     }
 
-    /// The driver has typed its terminal's answers to all queries up to this one.
+    /// Records that the driver has typed its terminal's answers to all queries up to `id`.
     pub(super) fn answered(&mut self, id: u64) {
         self.slow = None;
-        self.awaited.take_if(|_| id == self.asked);
+        self.awaited.take_if(|_| id == self.last_query_id);
     }
 
     /// When [`Self::next`] will have something to return without any further event.
@@ -66,25 +71,31 @@ impl Queries {
     }
 
     pub(super) fn next(&mut self, driver: Driver, now_ms: u64) -> Option<QueryAction> {
-        if let Some((whom, _)) = self.awaited.take_if(|(whom, until)| *whom != driver || *until <= now_ms) {
-            self.slow = Some(whom);
+        if let Some((awaited_driver, _)) =
+            self.awaited.take_if(|(awaited_driver, until)| *awaited_driver != driver || *until <= now_ms)
+        {
+            self.slow = Some(awaited_driver);
         }
         loop {
-            let held = matches!(
+            let must_wait = matches!(
                 (self.waiting.front()?, self.awaited),
                 (Reply::Answer(_), Some((Driver::Terminal(_), _)))
                     | (Reply::Relay(_) | Reply::RelayOr(..), Some((Driver::Nobody, _)))
             );
-            match (self.waiting.pop_front_if(|_| !held)?, driver) {
-                (Reply::Answer(answer), _) | (Reply::RelayOr(_, answer), Driver::Nobody | Driver::Mute) => {
+            match (self.waiting.pop_front_if(|_| !must_wait)?, driver) {
+                (Reply::Answer(answer), _)
+                | (Reply::RelayOr(_, answer), Driver::Nobody | Driver::CannotAnswer) => {
                     return Some(QueryAction::Type(answer));
                 }
                 (Reply::Relay(query) | Reply::RelayOr(query, _), Driver::Terminal(_)) => {
-                    self.asked += 1;
+                    self.last_query_id += 1;
                     self.awaited = (self.slow != Some(driver)).then_some((driver, now_ms + TIMEOUT_MS));
-                    return Some(QueryAction::Ask(AttachQuery { id: self.asked, data: query.into() }));
+                    return Some(QueryAction::Ask(AttachQuery {
+                        id: self.last_query_id,
+                        data: query.into(),
+                    }));
                 }
-                (Reply::Relay(_), Driver::Nobody | Driver::Mute) => {}
+                (Reply::Relay(_), Driver::Nobody | Driver::CannotAnswer) => {}
             }
         }
     }
@@ -96,17 +107,17 @@ mod tests {
 
     const TERMINAL: Driver = Driver::Terminal(1);
 
-    fn ask(queries: &mut Queries) {
+    fn push_queries(queries: &mut Queries) {
         queries.push(vec![Reply::Answer("a".into()), Reply::Relay(b"?".into()), Reply::Answer("b".into())]);
     }
 
-    fn asking(expects_driver: bool) -> Queries {
+    fn with_queries(expects_driver: bool) -> Queries {
         let mut queries = Queries::new(expects_driver, 0);
-        ask(&mut queries);
+        push_queries(&mut queries);
         queries
     }
 
-    /// Answers as they are, relayed queries by their ids.
+    /// Runs all pending actions, and returns each answer as it is and each relayed query as its id.
     fn steps(queries: &mut Queries, driver: Driver, now_ms: u64) -> String {
         let word = |step| match step {
             QueryAction::Type(answer) => answer,
@@ -117,7 +128,7 @@ mod tests {
 
     #[test]
     fn a_later_answer_waits_for_the_terminal() {
-        let mut queries = asking(false);
+        let mut queries = with_queries(false);
         assert_eq!(steps(&mut queries, TERMINAL, 0), "a1");
         queries.answered(1);
         assert_eq!(steps(&mut queries, TERMINAL, 1), "b");
@@ -125,27 +136,27 @@ mod tests {
     }
 
     #[test]
-    fn nothing_waits_for_who_is_not_there_or_has_left() {
-        assert_eq!(steps(&mut asking(false), Driver::Nobody, 0), "ab");
-        assert_eq!(steps(&mut asking(true), Driver::Mute, 0), "ab");
-        let mut queries = asking(false);
+    fn answers_do_not_wait_without_a_driver_that_can_answer() {
+        assert_eq!(steps(&mut with_queries(false), Driver::Nobody, 0), "ab");
+        assert_eq!(steps(&mut with_queries(true), Driver::CannotAnswer, 0), "ab");
+        let mut queries = with_queries(false);
         steps(&mut queries, TERMINAL, 0);
         assert_eq!(steps(&mut queries, Driver::Nobody, 1), "b");
     }
 
     #[test]
     fn a_silent_terminal_is_waited_for_once() {
-        let mut queries = asking(false);
+        let mut queries = with_queries(false);
         steps(&mut queries, TERMINAL, 0);
         assert_eq!(queries.wake_ms(), Some(TIMEOUT_MS));
-        ask(&mut queries);
+        push_queries(&mut queries);
         assert_eq!(steps(&mut queries, TERMINAL, TIMEOUT_MS), "ba2b");
     }
 
     #[test]
-    fn whoever_launched_the_program_has_a_moment_to_attach() {
+    fn queries_wait_briefly_for_the_launching_terminal_to_attach() {
         for (driver, now_ms, then) in [(TERMINAL, 9, "1"), (Driver::Nobody, TIMEOUT_MS, "b")] {
-            let mut queries = asking(true);
+            let mut queries = with_queries(true);
             assert_eq!(steps(&mut queries, Driver::Nobody, 0), "a");
             assert_eq!(steps(&mut queries, driver, now_ms), then);
         }

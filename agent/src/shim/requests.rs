@@ -1,4 +1,9 @@
-//! Handles the requests of a connection to the shim, and tracks the driver.
+//! Handles the requests that arrive on a shim's socket. This file is part of the *shim*, the process that owns one runner's terminal
+//! and outlives the agent.
+//!
+//! A *viewer* is a client that is attached to the runner's terminal, and the *driver* is the one viewer that may type. A *snapshot*
+//! redraws a viewer's whole screen; a *raw* viewer gets only the program's bytes, never a snapshot. An `index` is the position of a
+//! connection in `self.clients`.
 
 use prost::Message;
 use stratavore_proto::v1;
@@ -12,59 +17,63 @@ use super::wire::{self, PROTOCOL_MAX, PROTOCOL_MIN, kind};
 const NAME_MAX: usize = 64;
 
 impl Shim {
-    /// Carries out one frame of connection `at`.
-    pub(super) fn request(&mut self, at: usize, frame_kind: u8, body: &[u8]) {
-        if !self.clients[at].greeted && frame_kind != kind::HELLO {
-            self.clients[at].dead = true;
+    /// Handles one frame from a connection.
+    pub(super) fn request(&mut self, index: usize, frame_kind: u8, body: &[u8]) {
+        if !self.clients[index].greeted && frame_kind != kind::HELLO {
+            self.clients[index].dead = true;
             return;
         }
         match frame_kind {
-            kind::HELLO => self.hello(at, body),
+            kind::HELLO => self.hello(index, body),
             kind::WATCH => {
-                self.clients[at].watching = true;
-                self.tell_watchers();
+                self.clients[index].watching = true;
+                self.notify_watchers();
             }
-            kind::ATTACH => self.with(at, body, Self::attach),
-            kind::INPUT => self.input(at, body),
-            kind::TYPED => self.typed(at, body),
-            kind::RESIZE => self.with(at, body, Self::resize),
-            kind::ANSWERED => self.with(at, body, |shim, at, id| {
-                if shim.drives(at) {
+            kind::ATTACH => self.decode_then(index, body, Self::attach),
+            kind::INPUT => self.input(index, body),
+            kind::TYPED => self.typed(index, body),
+            kind::RESIZE => self.decode_then(index, body, Self::resize),
+            kind::ANSWERED => self.decode_then(index, body, |shim, index, id| {
+                if shim.check_driver(index) {
                     shim.queries.answered(id);
                 }
             }),
-            kind::CLOSE_INPUT => self.close_input(at),
-            kind::TAKE_DRIVER => self.take_driver(at),
-            kind::STOP => self.with(at, body, |shim, at, stop: wire::Stop| {
+            kind::CLOSE_INPUT => self.close_input(index),
+            kind::TAKE_DRIVER => self.take_driver(index),
+            kind::STOP => self.decode_then(index, body, |shim, index, stop: wire::Stop| {
                 shim.stop(stop.force, &stop.reason);
-                shim.done(at);
+                shim.reply_done(index);
             }),
-            kind::SCREEN => self.screen_text(at),
-            kind::TYPE => self.with(at, body, Self::type_in),
-            kind::TYPE_ONCE => self.with(at, body, Self::type_once),
-            kind::REAP => self.reap_request(at),
-            kind::LEASE => self.with(at, body, Self::set_lease),
-            unknown => {
-                self.clients[at].refuse("unknown_request", &format!("this shim knows no request {unknown}"))
-            }
+            kind::SCREEN => self.screen_text(index),
+            kind::TYPE => self.decode_then(index, body, Self::type_in),
+            kind::TYPE_ONCE => self.decode_then(index, body, Self::type_once),
+            kind::REAP => self.on_dismiss(index),
+            kind::LEASE => self.decode_then(index, body, Self::set_lease),
+            unknown => self.clients[index]
+                .refuse("unknown_request", &format!("this shim knows no request {unknown}")),
         }
     }
 
-    fn with<M: Message + Default>(&mut self, at: usize, body: &[u8], act: impl FnOnce(&mut Self, usize, M)) {
+    fn decode_then<M: Message + Default>(
+        &mut self,
+        index: usize,
+        body: &[u8],
+        handle: impl FnOnce(&mut Self, usize, M),
+    ) {
         match M::decode(body) {
-            Ok(message) => act(self, at, message),
-            Err(error) => self.clients[at].refuse("bad_request", &error.to_string()),
+            Ok(message) => handle(self, index, message),
+            Err(error) => self.clients[index].refuse("bad_request", &error.to_string()),
         }
     }
 
-    fn hello(&mut self, at: usize, body: &[u8]) {
+    fn hello(&mut self, index: usize, body: &[u8]) {
         let hello = wire::Hello::decode(body).unwrap_or_default();
         let protocol = hello.protocol_max.min(PROTOCOL_MAX);
         if protocol < hello.protocol_min || protocol < PROTOCOL_MIN {
             let message = format!("this shim speaks protocol {PROTOCOL_MIN} to {PROTOCOL_MAX}");
-            return self.clients[at].refuse("protocol", &message);
+            return self.clients[index].refuse("protocol", &message);
         }
-        self.clients[at].greeted = true;
+        self.clients[index].greeted = true;
         let viewers = self.clients.iter().filter(|client| client.viewer.is_some()).count();
         self.state.refresh(self.log.end(), viewers);
         let welcome = wire::Welcome {
@@ -72,34 +81,35 @@ impl Shim {
             status: Some(self.state.record().clone()),
             lease: Some(self.deadline.lease()),
         };
-        self.clients[at].push(wire::frame(kind::WELCOME, &welcome));
+        self.clients[index].push(wire::frame(kind::WELCOME, &welcome));
     }
 
-    pub(super) fn done(&mut self, at: usize) {
-        self.clients[at].push(wire::raw_frame(kind::DONE, &[]));
+    pub(super) fn reply_done(&mut self, index: usize) {
+        self.clients[index].push(wire::raw_frame(kind::DONE, &[]));
     }
 
-    /// Opens a viewer: the size is set first, so that the snapshot has it already.
-    fn attach(&mut self, at: usize, attach: wire::Attach) {
+    /// Makes the connection a viewer. A new driver's window size is applied first, so that its snapshot already has that size.
+    fn attach(&mut self, index: usize, attach: wire::Attach) {
         let open = attach.open.unwrap_or_default();
         let name: String = attach.viewer.chars().filter(|c| !c.is_control()).take(NAME_MAX).collect();
-        if self.clients[at].viewer.is_some() {
-            return self.clients[at].refuse("bad_request", "this connection is attached already");
+        if self.clients[index].viewer.is_some() {
+            return self.clients[index].refuse("bad_request", "this connection is attached already");
         }
-        // A returning viewer continues, but does not displace a viewer that has become the driver since.
-        let is_back = self.taken.of(&open.input_id).is_some();
-        let is_free = self.driver.is_none() || (is_back && self.driver_input() == Some(&open.input_id));
-        let drives = !open.observe && (is_free || (open.steal && !is_back));
-        if !open.observe && !drives && !is_back {
+        // A viewer whose input id is known is reconnecting. It drives again, unless another viewer has become the driver since.
+        let is_reconnecting = self.taken.of(&open.input_id).is_some();
+        let is_free =
+            self.driver.is_none() || (is_reconnecting && self.driver_input() == Some(&open.input_id));
+        let is_driver = !open.observe && (is_free || (open.steal && !is_reconnecting));
+        if !open.observe && !is_driver && !is_reconnecting {
             let message = format!("{} drives this runner; observe it, or take over", self.driver_name());
-            return self.clients[at].refuse("driver_taken", &message);
+            return self.clients[index].refuse("driver_taken", &message);
         }
-        let taken = if open.observe { None } else { self.count_input(at, &open.input_id) };
-        let id = self.clients[at].id;
-        self.clients[at].viewer = Some(self.viewer(&open, name));
-        self.clients[at].answers = open.answers;
-        self.clients[at].wants_scrollback = open.scrollback;
-        if drives {
+        let taken = if open.observe { None } else { self.count_input(index, &open.input_id) };
+        let id = self.clients[index].id;
+        self.clients[index].viewer = Some(self.viewer(&open, name));
+        self.clients[index].answers_queries = open.answers;
+        self.clients[index].wants_scrollback = open.scrollback;
+        if is_driver {
             self.driver = Some(id);
             if let Some(size) = open.size {
                 self.set_size(Size::clamped(size.rows, size.cols));
@@ -107,21 +117,21 @@ impl Shim {
         }
         let ready = v1::AttachReady {
             epoch: self.state.record().observation.as_ref().and_then(|observation| observation.epoch),
-            driver: drives,
+            driver: is_driver,
             size: self.screen.as_ref().map(|screen| wire::size(screen.size())),
             tty: self.screen.is_some(),
             driver_name: self.driver_name(),
             taken,
         };
-        self.clients[at].push(wire::frame(kind::READY, &ready));
+        self.clients[index].push(wire::frame(kind::READY, &ready));
         if open.raw && open.from_offset.is_none() {
             // Sends the current offset: a viewer that loses its connection before any output resumes from here.
-            self.clients[at].push(wire::output_frame(self.log.end(), wire::Stream::Out, &[]));
+            self.clients[index].push(wire::output_frame(self.log.end(), wire::Stream::Out, &[]));
         }
-        if drives {
-            self.tell_driver(Some(at));
+        if is_driver {
+            self.announce_driver(Some(index));
         }
-        self.tell_watchers();
+        self.notify_watchers();
     }
 
     fn viewer(&self, open: &v1::AttachOpen, name: String) -> Viewer {
@@ -134,67 +144,67 @@ impl Shim {
         }
     }
 
-    fn resize(&mut self, at: usize, size: v1::WindowSize) {
-        if self.drives(at) {
+    fn resize(&mut self, index: usize, size: v1::WindowSize) {
+        if self.check_driver(index) {
             self.set_size(Size::clamped(size.rows, size.cols));
         }
     }
 
-    /// Input and size are accepted only from the driver; other viewers are told so.
-    pub(super) fn drives(&mut self, at: usize) -> bool {
-        let drives = self.driver == Some(self.clients[at].id);
-        if !drives {
-            let frame = self.driver_frame(at);
-            self.clients[at].push(frame);
+    /// Whether the connection is the driver, which alone may type and resize. Any other viewer is sent the name of the driver.
+    pub(super) fn check_driver(&mut self, index: usize) -> bool {
+        let is_driver = self.driver == Some(self.clients[index].id);
+        if !is_driver {
+            let frame = self.driver_frame(index);
+            self.clients[index].push(frame);
         }
-        drives
+        is_driver
     }
 
-    fn take_driver(&mut self, at: usize) {
-        if self.clients[at].viewer.is_none() {
-            return self.clients[at].refuse("bad_request", "attach first");
+    fn take_driver(&mut self, index: usize) {
+        if self.clients[index].viewer.is_none() {
+            return self.clients[index].refuse("bad_request", "attach first");
         }
-        self.set_driver(Some(self.clients[at].id));
+        self.set_driver(Some(self.clients[index].id));
     }
 
     /// Makes one connection the driver, or none. The size stays until the new driver sets another.
     pub(super) fn set_driver(&mut self, driver: Option<u64>) {
         if self.driver != driver {
             self.driver = driver;
-            self.tell_driver(None);
+            self.announce_driver(None);
         }
     }
 
-    fn tell_driver(&mut self, except: Option<usize>) {
-        for at in (0..self.clients.len()).filter(|at| Some(*at) != except) {
-            if self.clients[at].viewer.is_some() {
+    fn announce_driver(&mut self, except: Option<usize>) {
+        for index in (0..self.clients.len()).filter(|index| Some(*index) != except) {
+            if self.clients[index].viewer.is_some() {
                 // The replaced driver first learns how much of its input has arrived.
-                self.tell_taken(at);
-                let frame = self.driver_frame(at);
-                self.clients[at].push(frame);
+                self.send_input_count(index);
+                let frame = self.driver_frame(index);
+                self.clients[index].push(frame);
             }
         }
     }
 
-    pub(super) fn driver_frame(&self, at: usize) -> Vec<u8> {
-        let driver = self.driver == Some(self.clients[at].id);
+    pub(super) fn driver_frame(&self, index: usize) -> Vec<u8> {
+        let driver = self.driver == Some(self.clients[index].id);
         wire::frame(kind::DRIVER, &v1::AttachDriver { driver, driver_name: self.driver_name() })
     }
 
-    fn driving(&self) -> Option<&Client> {
+    fn driver_client(&self) -> Option<&Client> {
         self.clients.iter().find(|client| Some(client.id) == self.driver)
     }
 
     fn driver_input(&self) -> Option<&String> {
-        self.driving()?.input.as_ref().map(|input| &input.id)
+        self.driver_client()?.input.as_ref().map(|input| &input.id)
     }
 
     pub(super) fn driver_name(&self) -> String {
-        let viewer = self.driving().and_then(|client| client.viewer.as_ref());
+        let viewer = self.driver_client().and_then(|client| client.viewer.as_ref());
         viewer.map(|viewer| viewer.name.clone()).unwrap_or_default()
     }
 
-    /// The driver's size is the terminal's. Other viewers get a new snapshot, since theirs was drawn for the old size.
+    /// Resizes the terminal to the driver's size. Other viewers get a new snapshot, since theirs was drawn for the old size.
     fn set_size(&mut self, size: Size) {
         let Some(screen) = &mut self.screen else { return };
         if screen.size() == size {
@@ -209,34 +219,34 @@ impl Shim {
         }
     }
 
-    fn screen_text(&mut self, at: usize) {
+    fn screen_text(&mut self, index: usize) {
         let Some(screen) = &self.screen else {
-            return self.clients[at].refuse("no_terminal", "this runner has pipes, not a terminal");
+            return self.clients[index].refuse("no_terminal", "this runner has pipes, not a terminal");
         };
         let Text { rows, cursor, cursor_hidden, alternate, title } = screen.text();
         let (size, cursor_row, cursor_col) =
             (Some(wire::size(screen.size())), cursor.row.into(), cursor.col.into());
         let text =
             v1::GetScreenResponse { rows, size, cursor_row, cursor_col, alternate, title, cursor_hidden };
-        self.clients[at].push(wire::frame(kind::SCREEN_TEXT, &text));
+        self.clients[index].push(wire::frame(kind::SCREEN_TEXT, &text));
     }
 
-    /// The end has been acknowledged: nothing is left to serve.
-    fn reap_request(&mut self, at: usize) {
+    /// Handles the agent's request to exit, which comes when the cluster has acknowledged the runner's end.
+    fn on_dismiss(&mut self, index: usize) {
         if self.finished {
-            self.done(at);
-            self.reaped = true;
+            self.reply_done(index);
+            self.dismissed = true;
             self.linger();
         } else {
-            self.clients[at].refuse("running", "the command has not ended");
+            self.clients[index].refuse("running", "the command has not ended");
         }
     }
 
-    fn set_lease(&mut self, at: usize, to: wire::SetLease) {
+    fn set_lease(&mut self, index: usize, to: wire::SetLease) {
         let frame = match self.deadline.set(to) {
             Ok(()) => wire::frame(kind::LEASED, &self.deadline.lease()),
-            Err(error) => return self.clients[at].refuse("no_timer", &error.to_string()),
+            Err(error) => return self.clients[index].refuse("no_timer", &error.to_string()),
         };
-        self.clients[at].push(frame);
+        self.clients[index].push(frame);
     }
 }

@@ -1,4 +1,9 @@
-//! The loop of a running shim: one thread, one `poll`, no allocation worth naming while nothing happens.
+//! The event loop of a running *shim*, the process that owns one runner's terminal and outlives the agent. It is one thread around one
+//! `poll`, and allocates almost nothing while idle.
+//!
+//! A *viewer* is a client that is attached to the runner's terminal, and the *driver* is the one viewer that may type. The *stop
+//! sequence* sends SIGINT, SIGTERM and SIGKILL in turn. The *fence* keeps the runner's processes together: a cgroup (its *leaf*), or a
+//! PID namespace whose pid 1 is our own *init* process. After the runner has ended, the shim stays until the agent *dismisses* it.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -9,8 +14,8 @@ use stratavore_proto::typed::Taken;
 use stratavore_screen::Screen;
 
 use super::deadline::{self, Deadline};
-use super::ended::{Ended, Waited};
-use super::exit::Reserved;
+use super::ended::{Ended, WaitResult};
+use super::exit::ExitFile;
 use super::fence::{Fence, Kind, descendants};
 use super::footprint::release_code_pages;
 use super::fork;
@@ -26,11 +31,11 @@ use super::viewer::Client;
 use super::wire::{CHUNK_BYTES_MAX, Stream};
 use crate::clock::boottime_ms;
 
-/// How long after starting, or losing a viewer, a shim releases the code pages it needed for that: short commands have ended by then,
-/// and a viewer may come back immediately.
-pub(super) const SETTLE_MS: u64 = 500;
+/// The delay between a shim's start, or a viewer's departure, and the release of unneeded code pages. Short commands have ended by
+/// then, and a viewer may come back immediately.
+pub(super) const IDLE_CLEANUP_MS: u64 = 500;
 
-/// After the reaping, lagging viewers get this long to read the rest; the log has it for those that do not.
+/// After the shim is dismissed, lagging viewers get this long to read the remaining output. Slower ones get it from the log.
 const LINGER_MS: u64 = 10_000;
 
 /// A running shim.
@@ -41,29 +46,31 @@ pub(super) struct Shim {
     pub(super) queries: Queries,
     pub(super) log: LogWriter,
     pub(super) log_dir: PathBuf,
-    pub(super) reserved: Reserved,
+    pub(super) exit_file: ExitFile,
     pub(super) state: State,
     pub(super) stop_sequence: StopSequence,
     pub(super) deadline: Deadline,
     pub(super) clients: Vec<Client>,
     pub(super) driver: Option<u64>,
-    /// How much of the counted inputs the program has been given.
+    /// For each input id, how many bytes the program has been given, so that resent input is not typed twice.
     pub(super) taken: Taken,
     pub(super) next_client: u64,
     command_ended: Option<Ended>,
+    /// Whether all of the runner's processes have exited.
     tree_gone: bool,
+    /// Whether the runner has ended and its exit has been recorded.
     pub(super) finished: bool,
-    pub(super) reaped: bool,
-    /// The machine goes down.
+    pub(super) dismissed: bool,
+    /// Whether the machine is shutting down.
     shutdown: bool,
-    /// When a reaped shim stops waiting for its viewers.
+    /// When a dismissed shim stops waiting for its viewers.
     pub(super) linger_until: u64,
-    /// When unneeded code pages are released, and the second listener is created.
-    pub(super) settle_at: Option<u64>,
+    /// When the unneeded code pages are released, and the shim's fallback socket is created.
+    pub(super) idle_cleanup_at: Option<u64>,
     buffer: Vec<u8>,
 }
 
-/// What a shim is made of.
+/// The arguments of [`Shim::new`].
 pub(super) struct ShimParts {
     pub(super) program: Program,
     pub(super) fence: Fence,
@@ -71,7 +78,7 @@ pub(super) struct ShimParts {
     pub(super) queries: Queries,
     pub(super) log: LogWriter,
     pub(super) log_dir: PathBuf,
-    pub(super) reserved: Reserved,
+    pub(super) exit_file: ExitFile,
     pub(super) state: State,
     pub(super) kill_grace_ms: u64,
     pub(super) deadline: Deadline,
@@ -86,7 +93,7 @@ impl Shim {
             queries,
             log,
             log_dir,
-            reserved,
+            exit_file,
             state,
             kill_grace_ms,
             deadline,
@@ -98,7 +105,7 @@ impl Shim {
             queries,
             log,
             log_dir,
-            reserved,
+            exit_file,
             state,
             stop_sequence: StopSequence::new(kill_grace_ms),
             deadline,
@@ -109,15 +116,15 @@ impl Shim {
             command_ended: None,
             tree_gone: false,
             finished: false,
-            reaped: false,
+            dismissed: false,
             shutdown: false,
             linger_until: 0,
-            settle_at: Some(boottime_ms() + SETTLE_MS),
+            idle_cleanup_at: Some(boottime_ms() + IDLE_CLEANUP_MS),
             buffer: vec![0; CHUNK_BYTES_MAX],
         }
     }
 
-    /// Serves until the exit has been acknowledged.
+    /// Runs the loop until the shim may exit.
     ///
     /// # Errors
     /// Only when `poll` itself fails.
@@ -126,7 +133,7 @@ impl Shim {
         while !self.is_over() {
             let ready = self.wait(signals, &listeners)?;
             for stream in &ready.outputs {
-                self.pump(*stream);
+                self.read_output(*stream);
             }
             if ready.input {
                 self.program.flush_input();
@@ -138,7 +145,7 @@ impl Shim {
                 self.init_report();
             }
             for (at, readable, writable) in ready.clients {
-                self.client(at, readable, writable);
+                self.serve_client(at, readable, writable);
             }
             if ready.accept {
                 self.accept(&listeners);
@@ -152,8 +159,8 @@ impl Shim {
             self.serve_viewers();
             self.drop_closed_clients();
             self.answer_queries();
-            if self.settle_at.is_some_and(|at| boottime_ms() >= at) {
-                self.settle_at = None;
+            if self.idle_cleanup_at.is_some_and(|at| boottime_ms() >= at) {
+                self.idle_cleanup_at = None;
                 listeners.open_second();
                 release_code_pages();
             }
@@ -162,11 +169,11 @@ impl Shim {
         Ok(())
     }
 
-    /// Reaped, and no viewer is still waiting for the end of the output. During machine shutdown no agent reaps it: the next boot finds
-    /// the record.
+    /// Whether the shim may exit: it was dismissed, and no viewer is still waiting for output. When the machine shuts down it does not
+    /// wait to be dismissed; the agent finds the exit record after the next boot.
     fn is_over(&self) -> bool {
-        let is_let_go = self.reaped || (self.shutdown && self.finished);
-        is_let_go
+        let may_exit = self.dismissed || (self.shutdown && self.finished);
+        may_exit
             && (boottime_ms() >= self.linger_until || !self.clients.iter().any(Client::has_unsent_output))
     }
 
@@ -175,8 +182,8 @@ impl Shim {
         self.linger_until = boottime_ms() + LINGER_MS;
     }
 
-    /// One read of the program's output, to the log, the screen and the viewers. Returns the bytes moved.
-    fn pump(&mut self, stream: Stream) -> usize {
+    /// Reads the program's output once and publishes it. Returns the number of bytes.
+    fn read_output(&mut self, stream: Stream) -> usize {
         let mut buffer = std::mem::take(&mut self.buffer);
         let read = self.program.read(stream, &mut buffer);
         if read > 0 {
@@ -186,7 +193,8 @@ impl Shim {
         read
     }
 
-    /// The viewers come first: they wait for neither the disk nor the screen.
+    /// Passes output to the viewers, the log and the emulated screen. The viewers come first, so that they wait for neither of the
+    /// others.
     fn publish(&mut self, stream: Stream, data: &[u8]) {
         let offset = self.log.end();
         let snapshots = self.screen.is_some();
@@ -216,14 +224,14 @@ impl Shim {
     fn reap(&mut self) {
         loop {
             match fork::wait() {
-                Waited::Ended(pid, ended) if pid == self.program.waited => {
-                    // An init reports the command's end itself; without a report it was killed, and all with it.
+                WaitResult::Ended(pid, ended) if pid == self.program.child_pid => {
+                    // An init reports the command's exit itself. If there is no report, the init was killed, and the command with it.
                     self.init_report();
                     self.command_ended = self.command_ended.or(Some(ended));
                 }
-                Waited::Ended(..) => {}
-                Waited::Nothing => break,
-                Waited::NoChildren => {
+                WaitResult::Ended(..) => {}
+                WaitResult::Nothing => break,
+                WaitResult::NoChildren => {
                     self.tree_gone = true;
                     break;
                 }
@@ -259,7 +267,7 @@ impl Shim {
         }
         let step = self.stop_sequence.stop(boottime_ms(), force);
         self.state.stopping(reason);
-        self.tell_watchers();
+        self.notify_watchers();
         if let Some(step) = step {
             self.step(step);
         }
@@ -267,7 +275,7 @@ impl Shim {
 
     pub(super) fn step(&mut self, step: StopAction) {
         if let Some(leaf) = &self.fence.leaf {
-            // Frozen processes see no signal but KILL (P11).
+            // Frozen processes see no signal but KILL (rule P11 in docs/protocol.md).
             leaf.thaw();
         }
         match step {
@@ -279,7 +287,7 @@ impl Shim {
                     // Interactive shells ignore TERM; their terminal going away is what ends them.
                     descendants::signal_all(&all, Signal::HUP);
                 }
-                // A stopped process would see neither.
+                // A suspended process would handle neither signal.
                 descendants::signal_all(&all, Signal::CONT);
             }
             StopAction::Kill => {
@@ -287,7 +295,7 @@ impl Shim {
                     leaf.kill();
                 }
                 if self.program.kind == Kind::PidNamespace {
-                    descendants::signal_all(&[self.program.waited.as_raw_pid()], Signal::KILL);
+                    descendants::signal_all(&[self.program.child_pid.as_raw_pid()], Signal::KILL);
                 }
                 descendants::signal_all(&self.processes(), Signal::KILL);
             }
@@ -302,18 +310,19 @@ impl Shim {
         all.sort_unstable();
         all.dedup();
         if self.program.kind == Kind::PidNamespace {
-            all.retain(|pid| *pid != self.program.waited.as_raw_pid());
+            all.retain(|pid| *pid != self.program.child_pid.as_raw_pid());
         }
         all
     }
 
-    /// The tree has exited, or the rest cannot be killed: drains the last output, writes the record, and sends the exit to the viewers.
+    /// Ends the runner once its processes have exited, except for the unkillable `leftovers`: drains the last output, writes the exit
+    /// record, and notifies the clients.
     fn finish(&mut self, leftovers: Vec<String>) {
         self.stop_sequence.done();
         self.deadline.disarm();
-        self.program.release();
+        self.program.close_slave();
         for stream in [Stream::Out, Stream::Err] {
-            while self.pump(stream) > 0 {}
+            while self.read_output(stream) > 0 {}
         }
         self.log.end_of_output();
         self.finished = true;
@@ -326,12 +335,12 @@ impl Shim {
             dropped_bytes: self.log.dropped(),
         };
         self.state.ended(outcome, self.log.end(), wall_ms());
-        // The block is reserved: only the device itself can still fail here, and then the record exists only in memory.
-        drop(self.reserved.write(self.state.record()));
-        self.tell_watchers();
+        // The file's disk block was allocated in advance, so only a device error can fail this. The record then exists only in memory.
+        drop(self.exit_file.write(self.state.record()));
+        self.notify_watchers();
         self.flush_all();
         self.fence.remove();
-        // Those who were notified make it durable, too; the block is on disk before this process can be dismissed.
-        drop(self.reserved.sync());
+        // The sync comes after the notifications, to keep them fast. It still completes before this process can be dismissed.
+        drop(self.exit_file.sync());
     }
 }

@@ -1,19 +1,21 @@
-//! The shim's report on its epoch: state, `rev`, exit. `rev` is counted here because the shim outlives the agent (P15). No clock: wall
-//! times are passed in.
+//! Builds a runner's status report: its state, its exit status, and a revision number, `rev`, that rises with each change of state.
+//! This file is part of the *shim*, the process that owns one runner's terminal and outlives the agent. That is why the revisions are
+//! counted here (rule P15 in docs/protocol.md). This module reads no clock: times are passed in.
 
 use stratavore_proto::v1;
 
 use super::ended::Ended;
 use super::wire::Record;
 
-/// The observation under construction.
+/// The current report about the runner.
 #[derive(Debug)]
 pub struct State {
     record: Record,
     stop_reason: Option<String>,
 }
 
-/// What is known when the tree is gone.
+/// What is known about a runner when its processes have exited. `leftovers` names those that could not be killed, and `dropped_bytes`
+/// counts the output that could not be logged.
 #[derive(Debug, Default)]
 pub struct Outcome {
     pub ended: Option<Ended>,
@@ -23,7 +25,7 @@ pub struct Outcome {
 }
 
 impl State {
-    /// Starting: `rev` 1.
+    /// The first report, in state `starting`. `epoch` identifies this start of the runner.
     pub fn starting(runner: String, epoch: Option<v1::Epoch>, boot_id: String) -> Self {
         let observation = v1::Observation {
             runner,
@@ -40,7 +42,7 @@ impl State {
         &self.record
     }
 
-    /// The command runs.
+    /// Records that the command is running as pid `command`. `fence` names the mechanism that contains its processes.
     pub fn running(&mut self, fence: &str, started_at_unix_ms: i64, command: i32) {
         let (pid, fence) = (u32::try_from(command).unwrap_or(0), fence.to_owned());
         self.advance(v1::RunnerState::Running, |observation| {
@@ -50,7 +52,7 @@ impl State {
         });
     }
 
-    /// A stop was requested; the first reason is kept.
+    /// Records a stop request; the first reason is kept.
     pub fn stopping(&mut self, reason: &str) {
         if self.stop_reason.is_some() {
             return;
@@ -65,12 +67,12 @@ impl State {
         self.stop_reason.is_some()
     }
 
-    /// Whether it is being stopped to resume later, without any input typed from now on.
+    /// Whether the runner is being *parked*: stopped so that its session can resume later. It must accept no more input.
     pub fn is_being_parked(&self) -> bool {
         matches!(self.stop_reason.as_deref(), Some("parked" | "memory_pressure"))
     }
 
-    /// The command never ran.
+    /// Records that the command could not be started.
     pub fn failed(&mut self, reason: &str, message: String, wall_ms: u64) {
         // Truncated to the length that fits in the record on disk.
         let detail = message[..message.floor_char_boundary(super::exit::MESSAGE_BYTES_MAX)].to_owned();
@@ -79,7 +81,7 @@ impl State {
         self.end(v1::RunnerState::Failed, exit, 0, wall_ms);
     }
 
-    /// The tree is gone (or cannot be ended: then `leftovers` says so).
+    /// Records the runner's end. `log_end` is the total number of bytes of its output.
     pub fn ended(&mut self, outcome: Outcome, log_end: u64, wall_ms: u64) {
         self.record.dropped_bytes = outcome.dropped_bytes;
         let code = outcome.ended.and_then(|ended| ended.code());
@@ -109,7 +111,7 @@ impl State {
         self.end(state, exit, log_end, wall_ms);
     }
 
-    /// Output offset and viewers now; no new `rev`, since the state is the same.
+    /// Updates the output offset and the number of attached clients. `rev` stays, since the state is the same.
     pub fn refresh(&mut self, log_end: u64, viewers: usize) {
         if let Some(observation) = &mut self.record.observation {
             observation.log_end = log_end;
@@ -179,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_named_as_the_cause() {
+    fn an_oom_kill_is_reported_as_the_reason() {
         let mut state = state();
         state.ended(Outcome { oom_killed: true, ..outcome(9) }, 0, 0);
         assert_eq!(observation(&state).reason, "oom");

@@ -1,13 +1,14 @@
-//! The stop sequence, as a pure state machine: interrupt, TERM, KILL, each with its grace period, until no process of the tree remains
-//! or it times out. Time is passed in as milliseconds of a clock that does not stop in suspend.
+//! The sequence of signals that stops a runner, as a pure state machine: SIGINT, SIGTERM and SIGKILL, with a grace period between them.
+//! It ends when no process of the runner's process tree remains, or at a timeout. Times are passed in as milliseconds of a clock that
+//! keeps counting during suspend.
 
-/// After the interrupt: programs that save on Ctrl-C get this long before the whole tree gets TERM.
+/// The time between SIGINT and SIGTERM, in which a program can save its work as it does on Ctrl-C.
 pub(super) const INTERRUPT_GRACE_MS: u64 = 500;
 
 /// KILL is repeated this often: a process may have been forked between two scans of the tree.
 pub(super) const KILL_REPEAT_MS: u64 = 20;
 
-/// A process that survives KILLs for this long cannot be killed (uninterruptible sleep): it is reported, not hidden.
+/// A process that survives SIGKILL for this long (in uninterruptible sleep) is reported as unkillable.
 pub(super) const KILL_TIMEOUT_MS: u64 = 5000;
 
 /// What to do now.
@@ -19,7 +20,7 @@ pub enum StopAction {
     Terminate,
     /// SIGKILL to the whole tree.
     Kill,
-    /// Report what is left.
+    /// Stop trying, and report the surviving processes.
     GiveUp,
 }
 
@@ -36,11 +37,11 @@ enum StopStage {
         since: u64,
         next: u64,
     },
-    /// The tree is gone, or given up.
+    /// All processes have exited, or the timeout has passed.
     Done,
 }
 
-/// One epoch's progress through the stop sequence.
+/// One runner's progress through the stop sequence.
 #[derive(Debug, Clone, Copy)]
 pub struct StopSequence {
     stage: StopStage,
@@ -48,7 +49,7 @@ pub struct StopSequence {
 }
 
 impl StopSequence {
-    /// Not stopping.
+    /// A sequence that has not begun. `kill_grace_ms` is the time between SIGTERM and SIGKILL.
     #[must_use]
     pub const fn new(kill_grace_ms: u64) -> Self {
         Self { stage: StopStage::Idle, kill_grace_ms }
@@ -67,7 +68,7 @@ impl StopSequence {
         }
     }
 
-    /// The command has ended but left processes behind (P15).
+    /// Stops the processes that a command has left behind when it exited, beginning with SIGTERM (rule P15 in docs/protocol.md).
     pub const fn sweep(&mut self, now: u64) -> Option<StopAction> {
         match self.stage {
             StopStage::Idle | StopStage::Interrupted { .. } => Some(self.terminate(now)),
@@ -75,7 +76,7 @@ impl StopSequence {
         }
     }
 
-    /// Called at [`StopSequence::deadline`] or later.
+    /// Advances the sequence. Call this at [`StopSequence::deadline`] or later.
     pub const fn tick(&mut self, now: u64) -> Option<StopAction> {
         match self.stage {
             StopStage::Interrupted { until } if now >= until => Some(self.terminate(now)),
@@ -97,7 +98,7 @@ impl StopSequence {
         self.stage = StopStage::Done;
     }
 
-    /// When it wants to be called again.
+    /// When [`Self::tick`] must be called next.
     #[must_use]
     pub const fn deadline(&self) -> Option<u64> {
         match self.stage {
@@ -132,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stop_climbs_every_rung_in_time() {
+    fn a_stop_sends_each_signal_after_its_grace_period() {
         let mut stop_sequence = StopSequence::new(3000);
         assert_eq!(stop_sequence.stop(100, false), Some(StopAction::Interrupt));
         assert_eq!(stop_sequence.stop(101, false), None, "asking twice is asking once");
@@ -144,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn force_kills_at_once_from_any_rung() {
+    fn force_kills_at_once_from_any_stage() {
         for early in [0, 100, 700] {
             let mut stop_sequence = StopSequence::new(3000);
             stop_sequence.stop(0, false);
@@ -168,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_command_leaves_gets_term_first() {
+    fn processes_left_by_a_command_get_term_first() {
         let mut stop_sequence = StopSequence::new(50);
         assert_eq!(stop_sequence.sweep(10), Some(StopAction::Terminate));
         assert_eq!(stop_sequence.sweep(11), None);

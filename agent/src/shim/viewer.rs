@@ -1,7 +1,9 @@
-//! One connection to the shim's socket, and its viewer, if it has one.
+//! One connection to the socket of a *shim*, the process that owns one runner's terminal. A connection that is attached to the terminal
+//! is a *viewer*.
 //!
-//! A viewer never stalls the program: its queue is bounded, and one that falls behind continues from a fresh snapshot (terminals) or
-//! from the log (pipes and raw viewers, which must not miss a byte that is still recorded).
+//! A viewer never stalls the program, because its queue is bounded. One that falls behind continues from a *snapshot*, a redraw of the
+//! whole screen. If the runner has pipes instead of a terminal, or the viewer is *raw* (it wants every byte), it continues from the
+//! output log instead.
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
@@ -15,10 +17,10 @@ use super::wire::{self, FRAME_BYTES_MAX, Stream, kind};
 /// Bytes queued for one connection before it counts as behind.
 pub(super) const QUEUE_MAX: usize = 256 * 1024;
 
-/// Below this a viewer that reads from the log gets the next piece.
+/// A viewer that is catching up from the log gets more when its queue is below this size.
 const REFILL_BELOW: usize = 128 * 1024;
 
-/// Read from a connection at once.
+/// The size of one read from a connection.
 const READ_BYTES: usize = 16 * 1024;
 
 /// One connection.
@@ -31,32 +33,35 @@ pub(super) struct Client {
     /// Bytes of the first queued frame that are sent already.
     sent: usize,
     queued: usize,
-    /// Bytes still to be sent up to the end of the last snapshot. However many, they do not count as the viewer lagging.
-    drawing: usize,
+    /// The queued bytes up to the end of the last snapshot. They do not count towards [`QUEUE_MAX`], since a snapshot may be larger
+    /// than that.
+    snapshot_backlog: usize,
+    /// Whether the protocol version has been agreed.
     pub(super) greeted: bool,
+    /// Whether the client has subscribed to the runner's status.
     pub(super) watching: bool,
     pub(super) viewer: Option<Viewer>,
-    pub(super) input: Option<Counted>,
-    /// It passes queries to a terminal.
-    pub(super) answers: bool,
-    /// Its next snapshot is to bring the scrollback.
+    pub(super) input: Option<CountedInput>,
+    /// Whether the client relays the program's terminal queries to a real terminal.
+    pub(super) answers_queries: bool,
+    /// Whether the next snapshot must include the scrollback.
     pub(super) wants_scrollback: bool,
     pub(super) dead: bool,
 }
 
-/// The input of a viewer that keeps what it types until the program has been given it.
+/// The id under which the shim counts a viewer's input. The viewer keeps what it typed until the count shows that the program got it.
 #[derive(Debug)]
-pub(super) struct Counted {
+pub(super) struct CountedInput {
     pub(super) id: String,
-    /// The count has yet to be reported to the viewer.
-    pub(super) is_news: bool,
+    /// Whether the count must be sent to the viewer again.
+    pub(super) count_changed: bool,
 }
 
-/// A client that watches the program.
+/// The state of a connection that is attached.
 #[derive(Debug)]
 pub(super) struct Viewer {
     pub(super) name: String,
-    /// Never gets snapshots.
+    /// Whether the viewer wants every byte, and so never gets a snapshot.
     pub(super) raw: bool,
     feed: Feed,
     exit_sent: bool,
@@ -77,7 +82,7 @@ enum Feed {
 pub(super) enum ViewerNeed {
     Nothing,
     Snapshot,
-    /// It has everything up to the end: the exit may follow, once there is one.
+    /// The viewer has all output so far, so the runner's exit may be sent once there is one.
     Exit,
 }
 
@@ -103,12 +108,12 @@ impl Client {
             outbox: VecDeque::new(),
             sent: 0,
             queued: 0,
-            drawing: 0,
+            snapshot_backlog: 0,
             greeted: false,
             watching: false,
             viewer: None,
             input: None,
-            answers: false,
+            answers_queries: false,
             wants_scrollback: false,
             dead: false,
         }
@@ -124,7 +129,7 @@ impl Client {
         behind || !self.outbox.is_empty()
     }
 
-    /// Queues a frame that must arrive. A peer that lets these pile up is treated as disconnected.
+    /// Queues a frame that must arrive. A client that is not a viewer is disconnected if it lets these pile up.
     pub(super) fn push(&mut self, frame: Vec<u8>) {
         if self.queued > 2 * QUEUE_MAX && self.viewer.is_none() {
             self.dead = true;
@@ -141,13 +146,14 @@ impl Client {
         }
     }
 
-    /// New output. A lagging viewer reads it from the log, or not at all.
+    /// Queues new output, or switches a viewer whose queue is full to a snapshot or to the log. `snapshots` says whether the runner has
+    /// a screen.
     pub(super) fn output(&mut self, offset: u64, stream: Stream, data: &[u8], log: &Path, snapshots: bool) {
         let Some(viewer) = &mut self.viewer else { return };
         if !matches!(viewer.feed, Feed::Live) {
             return;
         }
-        if self.queued + data.len() <= QUEUE_MAX + self.drawing {
+        if self.queued + data.len() <= QUEUE_MAX + self.snapshot_backlog {
             return self.push(wire::output_frame(offset, stream, data));
         }
         if snapshots && !viewer.raw {
@@ -170,21 +176,22 @@ impl Client {
         self.outbox.truncate(usize::from(self.sent > 0));
         self.queued = self.outbox.front().map_or(0, |frame| frame.len() - self.sent);
         if let Some(input) = &mut self.input {
-            input.is_news = true;
+            input.count_changed = true;
         }
     }
 
-    /// Refills from the log, and tells what else the viewer needs. `end` is the log's end now.
+    /// Queues more output from the log if the viewer is catching up, and returns what else it needs. `end` is the offset at which the
+    /// log ends now.
     pub(super) fn refill(&mut self, end: u64, snapshots: bool) -> ViewerNeed {
         loop {
-            let room = self.queued < REFILL_BELOW;
+            let has_capacity = self.queued < REFILL_BELOW;
             let idle = self.outbox.is_empty();
             let Some(viewer) = &mut self.viewer else { return ViewerNeed::Nothing };
             match &mut viewer.feed {
                 Feed::Live if viewer.exit_sent => return ViewerNeed::Nothing,
                 Feed::Live => return ViewerNeed::Exit,
                 Feed::Snapshot => return if idle { ViewerNeed::Snapshot } else { ViewerNeed::Nothing },
-                Feed::Log(_) if !room => return ViewerNeed::Nothing,
+                Feed::Log(_) if !has_capacity => return ViewerNeed::Nothing,
                 Feed::Log(reader) => match reader.read(wire::CHUNK_BYTES_MAX) {
                     // Bytes are missing: a screen can be redrawn in full, a raw stream continues after the gap.
                     Ok(_) if reader.missing() > 0 && snapshots && !viewer.raw => viewer.feed = Feed::Snapshot,
@@ -199,16 +206,16 @@ impl Client {
         }
     }
 
-    /// Sends the current state; live output follows it.
+    /// Queues a snapshot; live output follows it.
     pub(super) fn snapshot(&mut self, frame: Vec<u8>) {
         if let Some(viewer) = &mut self.viewer {
             viewer.feed = Feed::Live;
         }
         self.push(frame);
-        self.drawing = self.queued;
+        self.snapshot_backlog = self.queued;
     }
 
-    /// Sends the exit, in band after the last output; only once.
+    /// Queues the runner's exit, after the last output.
     pub(super) fn exit(&mut self, frame: Vec<u8>) {
         if let Some(viewer) = &mut self.viewer {
             viewer.exit_sent = true;
@@ -228,7 +235,7 @@ impl Client {
                 Ok(written) => {
                     self.sent += written;
                     self.queued -= written;
-                    self.drawing = self.drawing.saturating_sub(written);
+                    self.snapshot_backlog = self.snapshot_backlog.saturating_sub(written);
                     if self.sent == frame.len() {
                         self.outbox.pop_front();
                         self.sent = 0;
@@ -272,7 +279,7 @@ impl Client {
         }
     }
 
-    /// Says no.
+    /// Queues a refusal of the client's request.
     pub(super) fn refuse(&mut self, code: &str, message: &str) {
         let refused = wire::Refused { code: code.into(), message: message.into() };
         self.push(wire::frame(kind::REFUSED, &refused));

@@ -1,4 +1,5 @@
-//! What a shim's loop waits for, and how long.
+//! The `poll` call in the event loop of a *shim*, the process that owns one runner's terminal: which descriptors it waits for, and for
+//! how long.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -11,15 +12,16 @@ use super::serve::Shim;
 use super::wire::Stream;
 use crate::clock::boottime_ms;
 
-/// Which of the polled descriptors have something, copied out so that the borrow ends.
+/// Which of the polled descriptors are ready. The results are copied out of the poll set, which borrows the shim.
 #[derive(Default)]
 pub(super) struct Ready {
     pub(super) signals: bool,
     pub(super) accept: bool,
+    /// The init process of the runner's PID namespace has reported the command's exit.
     pub(super) init: bool,
     pub(super) outputs: Vec<Stream>,
     pub(super) input: bool,
-    /// (index of the client, readable, writable)
+    /// For each ready client: its index, whether it is readable, and whether it is writable.
     pub(super) clients: Vec<(usize, bool, bool)>,
 }
 
@@ -46,9 +48,9 @@ impl Shim {
         });
         let first = fds.len();
         for client in &self.clients {
-            // A driver whose program does not read is not read either: the kernel makes it wait.
-            let held = self.driver == Some(client.id) && self.program.pending_input() > INPUT_MAX;
-            let mut events = if held { PollFlags::empty() } else { PollFlags::IN };
+            // Backpressure: while the program does not read its input, the shim does not read from the client that types (the driver).
+            let throttled = self.driver == Some(client.id) && self.program.pending_input() > INPUT_MAX;
+            let mut events = if throttled { PollFlags::empty() } else { PollFlags::IN };
             events.set(PollFlags::OUT, client.wants_to_write());
             fds.push(PollFd::from_borrowed_fd(client.fd(), events));
         }
@@ -74,11 +76,11 @@ impl Shim {
 
     /// How long `poll` may wait.
     fn timeout(&self) -> Option<Timespec> {
-        let linger = self.reaped.then_some(self.linger_until);
+        let linger = self.dismissed.then_some(self.linger_until);
         let wakes = [
             self.stop_sequence.deadline().or(linger),
             self.deadline.wake_ms(),
-            self.settle_at,
+            self.idle_cleanup_at,
             self.queries.wake_ms(),
         ];
         let wake = wakes.into_iter().flatten().min();
@@ -87,7 +89,7 @@ impl Shim {
 }
 
 fn timespec(ms: u64) -> Timespec {
-    // One more, since a rounded-down timeout would wake before the deadline and spin.
+    // Add 1 ms, since a rounded-down timeout would wake before the deadline and spin.
     let ms = ms.saturating_add(1);
     Timespec {
         tv_sec: i64::try_from(ms / 1000).unwrap_or(i64::MAX),

@@ -1,24 +1,29 @@
-//! The protocol between an agent and a shim: the start order on stdin, and frames on the unix socket.
+//! The protocol between an agent and a *shim*, the process that owns one runner's terminal: the start request ([`Order`]) on stdin, and
+//! frames on a Unix socket.
 //!
 //! A shim outlives several versions of the agent, so this protocol has its own number and grows by
 //! addition only: prost messages for everything rare, raw bytes behind a kind byte for input and output.
 //! A frame is `u32 length (little endian, kind included) | u8 kind | body`.
+//!
+//! An *epoch* is one start of a runner. A *viewer* is a client that is attached to the runner's terminal, and the *driver* is the one
+//! viewer that may type. The *fence* keeps a runner's processes together: a cgroup of its own (a *leaf*) or a PID namespace.
 
 use prost::Message;
 use stratavore_proto::v1;
 
-/// Versions of the socket protocol this build speaks.
+/// The oldest version of the socket protocol that this build speaks.
 pub const PROTOCOL_MIN: u32 = 1;
-/// See [`PROTOCOL_MIN`].
+/// The newest version of the socket protocol that this build speaks.
 pub const PROTOCOL_MAX: u32 = 1;
 
-/// Longest frame towards the shim: one paste chunk of 64 KiB and its header fit, a forged length allocates nothing large.
+/// The longest frame that a shim accepts. It fits 64 KiB of pasted input and its header, and keeps a forged length from allocating
+/// much.
 pub const FRAME_BYTES_MAX: usize = 64 * 1024 + 64;
 
 /// Longest frame from the shim: a snapshot of the largest screen with every cell styled stays below this.
 pub const REPLY_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Longest start order: argv and environment are bounded to 512 KiB (P23), the rest is small.
+/// Longest start order: argv and environment are bounded to 512 KiB (rule P23 in docs/protocol.md), the rest is small.
 pub const ORDER_BYTES_MAX: usize = 1024 * 1024;
 
 /// Output bytes in one frame; the shim reads at most this much from the program at once.
@@ -27,7 +32,8 @@ pub const CHUNK_BYTES_MAX: usize = 64 * 1024;
 /// Bytes of length and kind before the body.
 pub const HEADER_BYTES: usize = 5;
 
-/// Frame kinds. Numbers are never reused; an unknown one is answered with [`kind::REFUSED`].
+/// The kinds of frames: below 64 to the shim, from 64 on from the shim. Numbers are never reused; an unknown one is answered with
+/// [`kind::REFUSED`].
 pub mod kind {
     pub const HELLO: u8 = 1;
     pub const WATCH: u8 = 2;
@@ -39,13 +45,15 @@ pub mod kind {
     pub const STOP: u8 = 8;
     pub const SCREEN: u8 = 9;
     pub const TYPE: u8 = 10;
+    /// Tells the shim of an ended runner to exit.
     pub const REAP: u8 = 11;
     pub const LEASE: u8 = 12;
-    /// `u64 offset | bytes`: input that is counted, from viewers whose [`READY`] said so.
+    /// `u64 offset | bytes`: input whose bytes the shim counts, so that it can be resent safely. A viewer may send it if its [`READY`]
+    /// frame had a count.
     pub const TYPED: u8 = 13;
     /// As [`TYPE`], once for each request id; answered with [`TAKEN`]. Shims of the first release refuse it.
     pub const TYPE_ONCE: u8 = 14;
-    /// Only to a shim that has sent a [`QUERY`].
+    /// The driver's terminal has answered a [`QUERY`]. Sent only to a shim that has sent one.
     pub const ANSWERED: u8 = 15;
 
     pub const WELCOME: u8 = 64;
@@ -60,11 +68,13 @@ pub mod kind {
     pub const DONE: u8 = 72;
     pub const REFUSED: u8 = 73;
     pub const LEASED: u8 = 74;
+    /// How many bytes of counted input the program has been given.
     pub const TAKEN: u8 = 75;
+    /// An escape sequence with which the program asks the driver's terminal for information.
     pub const QUERY: u8 = 76;
 }
 
-/// Which pipe a piece of output came from; a terminal has only the first.
+/// Which pipe a piece of output came from; a terminal has only `Out`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stream {
     Out,
@@ -119,7 +129,7 @@ pub struct Order {
     pub boot_id: String,
     #[prost(message, optional, tag = "13")]
     pub fence: Option<FenceOrder>,
-    /// 0 = the default.
+    /// The size of one file of the output log, and below, the number of files kept; 0 means the default.
     #[prost(uint64, tag = "14")]
     pub log_segment_bytes: u64,
     #[prost(uint32, tag = "15")]
@@ -129,7 +139,7 @@ pub struct Order {
     pub lease: Option<Lease>,
     #[prost(bool, tag = "17")]
     pub no_stdin: bool,
-    /// Of the command; absent: what the shim has inherited.
+    /// The command's `oom_score_adj`; absent: the value that the shim has inherited.
     #[prost(sint32, optional, tag = "18")]
     pub oom_score_adj: Option<i32>,
     /// User and group of the command; absent: the shim's own.
@@ -137,13 +147,14 @@ pub struct Order {
     pub uid: Option<u32>,
 }
 
-/// How long a runner may live without contact (P5, P9, P11).
+/// How long a runner may live without contact with the cluster's leader (rules P5, P9, P11).
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Lease {
-    /// Ns of CLOCK_BOOTTIME at which everything is dead; 0 = never.
+    /// The time in ns of CLOCK_BOOTTIME by which all of the runner's processes are dead; 0 = never.
     #[prost(uint64, tag = "1")]
     pub deadline_ns: u64,
-    /// The agent's own knowledge of the placement, kept here because the shim outlives it.
+    /// Whether the runner keeps running without contact; if not, `hold_ms` says for how long it may run. The shim only stores both, so
+    /// that a restarted agent can read them back.
     #[prost(bool, tag = "2")]
     pub keep: bool,
     #[prost(uint64, tag = "3")]
@@ -156,7 +167,7 @@ pub struct SetLease {
     /// As [`Lease::deadline_ns`]. A deadline earlier than the current one applies only with `lower`.
     #[prost(uint64, tag = "1")]
     pub deadline_ns: u64,
-    /// Set by a bounding grant (P13), the only message that lowers a deadline.
+    /// Allows the deadline to move earlier. The agent sets it when the cluster ends a temporary extension of all deadlines (rule P13).
     #[prost(bool, tag = "2")]
     pub lower: bool,
 }
@@ -167,10 +178,10 @@ pub struct FenceOrder {
     /// Leaf of the v2 hierarchy to create; empty = none.
     #[prost(string, tag = "1")]
     pub cgroup: String,
-    /// May use a PID namespace when there is no leaf.
+    /// Whether to use a PID namespace when there is no leaf.
     #[prost(bool, tag = "2")]
     pub pid_namespace: bool,
-    /// Inside a user namespace of its own (not root).
+    /// Whether to create that namespace inside a user namespace, which an agent that is not root needs.
     #[prost(bool, tag = "3")]
     pub user_namespace: bool,
     /// Control files to write after the leaf exists: (path, value).
@@ -182,7 +193,7 @@ pub struct FenceOrder {
     /// File that counts OOM kills (`memory.events` or `memory.oom_control`); empty = unknown.
     #[prost(string, tag = "6")]
     pub oom_counter: String,
-    /// Without one: a file of that form which also counts the kills of others.
+    /// Used if `oom_counter` is empty: a file of the same format that also counts the kills of other processes.
     #[prost(string, tag = "7")]
     pub shared_oom_counter: String,
 }
@@ -227,7 +238,7 @@ pub struct Record {
     pub dropped_bytes: u64,
     #[prost(string, tag = "3")]
     pub boot_id: String,
-    /// In words, for people (errno text of a failed start, …).
+    /// A message for people, such as the error of a failed start.
     #[prost(string, tag = "4")]
     pub message: String,
 }
@@ -241,7 +252,7 @@ pub struct Attach {
     pub viewer: String,
 }
 
-/// Starts or escalates the stop ladder.
+/// Stops the runner with SIGINT, SIGTERM and SIGKILL in turn, or with `force` by SIGKILL at once.
 #[derive(Clone, PartialEq, Message)]
 pub struct Stop {
     #[prost(bool, tag = "1")]
@@ -250,7 +261,7 @@ pub struct Stop {
     pub reason: String,
 }
 
-/// Input without attaching.
+/// Input from a client that is not attached. With `steal` it is typed even while there is a driver.
 #[derive(Clone, PartialEq, Message)]
 pub struct Type {
     #[prost(bytes = "vec", tag = "1")]
@@ -261,7 +272,7 @@ pub struct Type {
     pub viewer: String,
 }
 
-/// Input without attaching that may come several times and is typed once.
+/// Like [`Type`], but typed only once however often it is sent with the same `request_id`.
 #[derive(Clone, PartialEq, Message)]
 pub struct TypeOnce {
     #[prost(string, tag = "1")]
@@ -292,10 +303,10 @@ pub struct Readiness {
     pub taken: bool,
 }
 
-/// Appends one frame with a prost body.
+/// One frame with a protobuf body.
 pub fn frame<M: Message>(kind: u8, message: &M) -> Vec<u8> {
     let mut out = Vec::with_capacity(HEADER_BYTES + message.encoded_len());
-    start(kind, message.encoded_len(), &mut out);
+    write_header(kind, message.encoded_len(), &mut out);
     message.encode_raw(&mut out);
     out
 }
@@ -304,7 +315,7 @@ pub fn frame<M: Message>(kind: u8, message: &M) -> Vec<u8> {
 #[must_use]
 pub fn raw_frame(kind: u8, body: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(HEADER_BYTES + body.len());
-    start(kind, body.len(), &mut out);
+    write_header(kind, body.len(), &mut out);
     out.extend_from_slice(body);
     out
 }
@@ -313,7 +324,7 @@ pub fn raw_frame(kind: u8, body: &[u8]) -> Vec<u8> {
 #[must_use]
 pub fn output_frame(offset: u64, stream: Stream, data: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(HEADER_BYTES + 9 + data.len());
-    start(kind::OUTPUT, 9 + data.len(), &mut out);
+    write_header(kind::OUTPUT, 9 + data.len(), &mut out);
     out.extend_from_slice(&offset.to_le_bytes());
     out.push(stream.byte());
     out.extend_from_slice(data);
@@ -324,13 +335,13 @@ pub fn output_frame(offset: u64, stream: Stream, data: &[u8]) -> Vec<u8> {
 #[must_use]
 pub fn typed_frame(offset: u64, data: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(HEADER_BYTES + 8 + data.len());
-    start(kind::TYPED, 8 + data.len(), &mut out);
+    write_header(kind::TYPED, 8 + data.len(), &mut out);
     out.extend_from_slice(&offset.to_le_bytes());
     out.extend_from_slice(data);
     out
 }
 
-fn start(kind: u8, body: usize, out: &mut Vec<u8>) {
+fn write_header(kind: u8, body: usize, out: &mut Vec<u8>) {
     let length = u32::try_from(body + 1).unwrap_or(u32::MAX);
     out.extend_from_slice(&length.to_le_bytes());
     out.push(kind);
@@ -364,7 +375,7 @@ pub fn peek(buffer: &[u8], max: usize) -> Result<Option<usize>, usize> {
     Ok(Some(length + 4))
 }
 
-/// A size on the wire.
+/// Converts a terminal size to its protobuf message.
 pub(super) fn size(size: stratavore_screen::Size) -> v1::WindowSize {
     v1::WindowSize { rows: size.rows.into(), cols: size.cols.into() }
 }
@@ -374,7 +385,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_output_frame_comes_back() {
+    fn an_output_frame_round_trips() {
         let frame = output_frame(77, Stream::Err, b"hello");
         assert_eq!(peek(&frame, FRAME_BYTES_MAX), Ok(Some(frame.len())));
         assert_eq!(frame[4], kind::OUTPUT);
@@ -382,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn counted_input_comes_back() {
+    fn counted_input_round_trips() {
         let frame = typed_frame(9, b"ls");
         assert_eq!((peek(&frame, FRAME_BYTES_MAX), frame[4]), (Ok(Some(frame.len())), kind::TYPED));
         assert_eq!(parse_typed(&frame[HEADER_BYTES..]), Some((9, &b"ls"[..])));
@@ -390,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_that_cannot_be_are_refused() {
+    fn invalid_lengths_are_refused() {
         assert_eq!(peek(&[1, 0], 10), Ok(None));
         assert_eq!(peek(&[0, 0, 0, 0, 0], 10), Err(0));
         assert_eq!(peek(&[11, 0, 0, 0], 10), Err(11));

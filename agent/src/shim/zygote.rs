@@ -1,12 +1,13 @@
-//! The process that forks shims: started once by the agent, small, with one thread, everything linked already.
+//! The *zygote*: a small, single-threaded process that the agent starts once, and that forks a shim for each runner. A *shim* is the
+//! process that owns one runner's terminal and outlives the agent.
 //!
-//! A shim spawned from the binary spends most of its start on exec, dynamic linking and relocations; one forked here skips that. Each
-//! connection on the listening socket (stdout) is one start: it carries the order one way and the readiness back, exactly as stdin and
-//! stdout of a spawned shim do, and the forked child is that shim from there on. The agent's exit shows as end of file on stdin; then
-//! the zygote exits, and the shims keep running.
+//! A shim that is spawned from the binary spends most of its startup on exec, dynamic linking and relocations; a forked one skips that.
+//! The zygote's stdout is a listening socket, and each connection to it is one start. The connection carries the start request
+//! ([`Order`]) and the answer ([`Readiness`]), exactly as stdin and stdout of a spawned shim do. When the agent exits, the zygote sees
+//! end of file on stdin and exits too; the shims keep running.
 //!
-//! Forked shims share their address layout and their hash seeds. All of them belong to one user; the commands they start
-//! are exec'd and have their own.
+//! Forked shims share their address space layout and their hash seeds. That is acceptable: they all belong to one user, and the
+//! commands that they exec get their own.
 
 use std::io::{self, Write};
 use std::os::fd::OwnedFd;
@@ -20,34 +21,34 @@ use prost::Message;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::Signal;
 
-use super::ended::Waited;
+use super::ended::WaitResult;
 use super::fork::{self, Side};
 use super::identity::COMMAND_NAME;
 use super::signals::next_signal;
 use super::wire::{Order, Readiness};
 
-/// Second word of the command line.
+/// The first argument of `stratavore-agent` that selects the zygote.
 pub const ARGUMENT: &str = "zygote";
 
-/// Least length of a zygote's third word: its shims write their own command line over it, and that names a runner and
-/// an epoch (at most 10 characters of id, two numbers of 20 digits, two separators), in place of a shorter second word.
+/// The minimum length of the zygote's second argument. Each forked shim overwrites the inherited command line with its own, which needs
+/// space for a runner id (10 characters), two numbers of up to 20 digits and two separators.
 const TITLE_BYTES: usize = 64;
 
 /// Entry of `stratavore-agent zygote`.
 pub fn main() -> ! {
-    let ended = if std::env::args_os().len() > 2 { serve() } else { begin() };
+    let ended = if std::env::args_os().len() > 2 { serve() } else { start_under_systemd() };
     fork::exit_now(i32::from(ended.is_err()))
 }
 
-/// The third word of a zygote's command line: its socket, padded, so that its children have space for a command line of their own.
+/// The zygote's second argument: the path of its socket, padded to [`TITLE_BYTES`].
 #[must_use]
 pub fn title(socket: &Path) -> String {
     format!("{:TITLE_BYTES$}", socket.display())
 }
 
-/// Started by systemd for one connection of an agent, which is stdin, in a control group that is the runners' alone. The
-/// agent says where it wants the zygote to listen and learns its process id.
-fn begin() -> io::Result<()> {
+/// Runs when systemd has started this process for a connection from an agent, in a control group of its own. That connection is stdin.
+/// The agent sends the path at which the zygote must listen, and gets this process's id in return.
+fn start_under_systemd() -> io::Result<()> {
     let mut line = String::new();
     io::stdin().read_line(&mut line)?;
     let socket = Path::new(line.trim_end());
@@ -66,7 +67,7 @@ fn begin() -> io::Result<()> {
 
 /// Serves until the agent is gone.
 fn serve() -> io::Result<()> {
-    // Already a leader when a person started it by hand.
+    // This fails harmlessly if a person started the process from a shell, which made it a process group leader.
     rustix::process::setsid().ok();
     fork::ignore_hangups();
     fork::minimize_memory();
@@ -76,8 +77,8 @@ fn serve() -> io::Result<()> {
     let signals = fork::signal_fd()?;
     let title = Title::find();
     loop {
-        let (agent, shims) = wait(&listener, &signals)?;
-        if agent || (shims && told_to_end(&signals)) {
+        let (agent_exited, signal_pending) = wait(&listener, &signals)?;
+        if agent_exited || (signal_pending && handle_signals(&signals)) {
             return Ok(());
         }
         while let Ok((stream, _)) = listener.accept() {
@@ -96,7 +97,7 @@ fn serve() -> io::Result<()> {
     }
 }
 
-/// Waits for the agent's end, a start, or a child's end: true for the first, and for the last.
+/// Waits for an event. Returns whether the agent has exited, and whether a signal is pending; if neither, a connection may be waiting.
 fn wait(listener: &UnixListener, signals: &OwnedFd) -> io::Result<(bool, bool)> {
     let stdin = rustix::stdio::stdin();
     let mut fds = [
@@ -111,31 +112,31 @@ fn wait(listener: &UnixListener, signals: &OwnedFd) -> io::Result<(bool, bool)> 
     Ok((!fds[0].revents().is_empty(), !fds[1].revents().is_empty()))
 }
 
-/// Reaps children that have ended; true after SIGTERM.
-fn told_to_end(signals: &OwnedFd) -> bool {
-    let mut ends = false;
+/// Reads the pending signals and reaps exited children. Returns true if SIGTERM was among the signals.
+fn handle_signals(signals: &OwnedFd) -> bool {
+    let mut terminate = false;
     while let Some(signal) = next_signal(signals) {
-        ends |= signal == Signal::TERM.as_raw();
+        terminate |= signal == Signal::TERM.as_raw();
     }
-    while matches!(fork::wait(), Waited::Ended(..)) {}
-    ends
+    while matches!(fork::wait(), WaitResult::Ended(..)) {}
+    terminate
 }
 
 /// In the forked child: the connection takes the place of stdin and stdout, which were the zygote's.
 fn become_shim(stream: UnixStream, title: Option<Title>) -> ! {
-    let taken = rustix::stdio::dup2_stdin(&stream).and_then(|()| rustix::stdio::dup2_stdout(&stream));
+    let redirected = rustix::stdio::dup2_stdin(&stream).and_then(|()| rustix::stdio::dup2_stdout(&stream));
     drop(stream);
-    match taken {
+    match redirected {
         Ok(()) => super::run(super::Origin::Forked(title)),
         Err(_) => fork::exit_now(1),
     }
 }
 
-/// Too many processes: the agent tries again later.
+/// Reports a failed fork, usually for too many processes. The agent tries again later.
 fn refuse(mut stream: &UnixStream, error: &io::Error) {
-    let said = Readiness { error: super::diagnosis::system(error), ..Default::default() };
+    let readiness = Readiness { error: super::diagnosis::system(error), ..Default::default() };
     // An agent that has gone meanwhile needs no answer.
-    drop(stream.write_all(&said.encode_to_vec()));
+    drop(stream.write_all(&readiness.encode_to_vec()));
 }
 
 /// Where the command line of this process lies in its memory.
@@ -146,10 +147,10 @@ pub(super) struct Title {
 }
 
 impl Title {
-    /// `None` when the kernel does not say: shims then show the zygote's command line.
+    /// Finds the command line through /proc. If that fails, shims show the zygote's command line.
     fn find() -> Option<Self> {
         let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-        // Fields 48 and 49; the name before them may hold anything, so counting starts at the third.
+        // The addresses are fields 48 and 49. Field 2, the process name, may contain anything, so counting starts after it.
         let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace().skip(45);
         let start: u64 = fields.next()?.parse().ok()?;
         let end: u64 = fields.next()?.parse().ok()?;
@@ -157,7 +158,8 @@ impl Title {
         (start > 0).then_some(Self { start, length })
     }
 
-    /// Shows `stratavore-shim shim RUNNER-EPOCH`, as for a spawned shim: this is how people and tools find it.
+    /// Overwrites the command line with `stratavore-shim shim RUNNER-EPOCH`, as a spawned shim has it, so that people and tools can
+    /// find the shim. The epoch identifies this start of the runner.
     pub(super) fn write(self, order: &Order) {
         let epoch = order.epoch.unwrap_or_default();
         let mut text =
@@ -169,7 +171,7 @@ impl Title {
         {
             // Without its final zero the kernel would show the environment after it as well.
             *last = 0;
-            // For the eye only.
+            // An error is ignored: the command line is only for display.
             drop(memory.write_all_at(&text, self.start));
         }
     }

@@ -1,9 +1,10 @@
-//! Relays one viewer: its input goes to the shim, and the shim's output goes to it.
+//! Serves one *viewer*, a client that is attached to a runner's terminal. Its input goes to the runner's *shim* (the process that owns
+//! the terminal), and the shim's output goes back to the viewer.
 
 use quinn::RecvStream;
 use stratavore_proto::frame::FrameReader;
 use stratavore_proto::v1;
-use stratavore_proto::v1::attach_response::Message as Tell;
+use stratavore_proto::v1::attach_response::Message as Response;
 use stratavore_proto::v1::host_stream_reply::Reply;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -34,17 +35,18 @@ pub(super) async fn serve(
     };
     let viewer_left = CancellationToken::new();
     let reading = tokio::spawn(relay_requests(reader, requests, viewer_left.clone()));
-    let mut shown = Shown { offset: open.from_offset, exit: false };
-    let result = show(&mut responses, writer, &mut shown).await;
+    let mut progress = Progress { offset: open.from_offset, exit_sent: false };
+    let result = relay_responses(&mut responses, writer, &mut progress).await;
     reading.abort();
     result?;
-    if shown.exit || viewer_left.is_cancelled() {
+    if progress.exit_sent || viewer_left.is_cancelled() {
         return Ok(());
     }
-    ended::finish(&key, shown.offset, writer, registry.dir()).await
+    ended::finish(&key, progress.offset, writer, registry.dir()).await
 }
 
-/// Ends, and with it the attachment, when the viewer closes or resets its side.
+/// Forwards the viewer's requests to the shim. When the viewer closes or resets its side, this drops `requests`, which ends the
+/// attachment.
 async fn relay_requests(
     mut reader: FrameReader<RecvStream>,
     requests: mpsc::Sender<v1::AttachRequest>,
@@ -58,28 +60,29 @@ async fn relay_requests(
     viewer_left.cancel();
 }
 
-/// How far a viewer has been served.
-struct Shown {
-    /// The offset of the next byte, once one is known.
+/// How much has been sent to a viewer.
+struct Progress {
+    /// The offset in the runner's output of the next byte to send, once one is known.
     offset: Option<u64>,
-    exit: bool,
+    exit_sent: bool,
 }
 
-impl Shown {
-    fn note(&mut self, response: &v1::AttachResponse) {
+impl Progress {
+    fn record(&mut self, response: &v1::AttachResponse) {
         match &response.message {
-            Some(Tell::Output(output)) => self.offset = Some(output.offset + output.data.len() as u64),
-            Some(Tell::Snapshot(snapshot)) => self.offset = Some(snapshot.offset),
-            Some(Tell::Exit(_)) => self.exit = true,
-            Some(Tell::Ready(_) | Tell::Driver(_) | Tell::Taken(_) | Tell::Query(_)) | None => {}
+            Some(Response::Output(output)) => self.offset = Some(output.offset + output.data.len() as u64),
+            Some(Response::Snapshot(snapshot)) => self.offset = Some(snapshot.offset),
+            Some(Response::Exit(_)) => self.exit_sent = true,
+            Some(Response::Ready(_) | Response::Driver(_) | Response::Taken(_) | Response::Query(_))
+            | None => {}
         }
     }
 }
 
-async fn show(
+async fn relay_responses(
     responses: &mut mpsc::Receiver<v1::AttachResponse>,
     writer: &mut Writer,
-    shown: &mut Shown,
+    progress: &mut Progress,
 ) -> Result<(), StreamFailure> {
     loop {
         let first = tokio::select! {
@@ -87,12 +90,12 @@ async fn show(
             () = writer.abandoned() => return Err(StreamFailure::Closed),
         };
         let Some(first) = first else { return Ok(()) };
-        shown.note(&first);
-        writer.gather(Reply::Attach(first))?;
-        while writer.has_room() {
+        progress.record(&first);
+        writer.queue(Reply::Attach(first))?;
+        while writer.has_capacity() {
             let Ok(next) = responses.try_recv() else { break };
-            shown.note(&next);
-            writer.gather(Reply::Attach(next))?;
+            progress.record(&next);
+            writer.queue(Reply::Attach(next))?;
         }
         writer.flush().await?;
     }

@@ -1,10 +1,11 @@
-//! Serves a viewer of an ended runner: the recorded output, then how it ended. So a command that ends before anyone can attach looks the
-//! same as if a viewer had been attached.
+//! Serves a *viewer* (a client that attaches to a runner's terminal) of a runner that has ended: sends the recorded output, then the
+//! exit status. So a command that ends before anyone can attach looks the same as if the viewer had been attached. The *shim* is the
+//! process that owned the terminal.
 
 use std::time::Duration;
 
 use stratavore_proto::v1;
-use stratavore_proto::v1::attach_response::Message as Tell;
+use stratavore_proto::v1::attach_response::Message as Response;
 use stratavore_proto::v1::host_stream_reply::Reply;
 
 use super::{StreamFailure, Writer, next_while_wanted};
@@ -14,10 +15,11 @@ use crate::ledger::unstarted;
 use crate::runner;
 use crate::shim::exit;
 
-/// Lines shown to a viewer that names no offset: what a person can scroll through.
+/// How many lines a viewer gets if it names no offset: about what a person can scroll through.
 const TAIL_LINES: u64 = 1000;
 
-/// The end of a dead shim is on disk once the agent has read its directory, which follows its attempts to reach the shim.
+/// How long to wait for the exit record. If the shim died, the agent writes the record only after its attempts to reconnect have
+/// failed.
 const END_TIMEOUT: Duration = Duration::from_secs(20);
 const END_POLL: Duration = Duration::from_millis(50);
 
@@ -28,9 +30,9 @@ pub(super) async fn serve(
     writer: &mut Writer,
     dir: &DataDir,
 ) -> Result<(), StreamFailure> {
-    let Some(end) = end_of(dir, key) else { return Err(StreamFailure::not_found(key)) };
+    let Some(end) = exit_record(dir, key) else { return Err(StreamFailure::not_found(key)) };
     let ready = v1::AttachReady { epoch: Some(key.epoch().into()), ..Default::default() };
-    tell(writer, Tell::Ready(ready)).await?;
+    send(writer, Response::Ready(ready)).await?;
     replay(key, offset, end, writer, dir).await
 }
 
@@ -43,7 +45,7 @@ pub(super) async fn finish(
 ) -> Result<(), StreamFailure> {
     let recorded = async {
         loop {
-            match end_of(dir, key) {
+            match exit_record(dir, key) {
                 Some(end) => return end,
                 None => tokio::time::sleep(END_POLL).await,
             }
@@ -69,23 +71,23 @@ async fn replay(
         let chunk = chunk.map_err(|error| {
             StreamFailure::refused("internal", &format!("the output log cannot be read: {error}"))
         })?;
-        if let Some(output) = behind(chunk, offset.unwrap_or(0)) {
-            tell(writer, Tell::Output(output)).await?;
+        if let Some(output) = output_from(chunk, offset.unwrap_or(0)) {
+            send(writer, Response::Output(output)).await?;
         }
     }
-    tell(writer, Tell::Exit(v1::AttachExit { exit: end.exit })).await
+    send(writer, Response::Exit(v1::AttachExit { exit: end.exit })).await
 }
 
-async fn tell(writer: &mut Writer, message: Tell) -> Result<(), StreamFailure> {
+async fn send(writer: &mut Writer, message: Response) -> Result<(), StreamFailure> {
     writer.write(Reply::Attach(v1::AttachResponse { message: Some(message) })).await
 }
 
-fn end_of(dir: &DataDir, key: &RunnerKey) -> Option<v1::Observation> {
+fn exit_record(dir: &DataDir, key: &RunnerKey) -> Option<v1::Observation> {
     unstarted(dir, key).or_else(|| exit::read(&dir.runner(key)).ok()??.observation)
 }
 
 /// The part of a chunk at or after `from`.
-fn behind(mut chunk: v1::ReadLogsResponse, from: u64) -> Option<v1::AttachOutput> {
+fn output_from(mut chunk: v1::ReadLogsResponse, from: u64) -> Option<v1::AttachOutput> {
     let skip = usize::try_from(from.saturating_sub(chunk.offset)).unwrap_or(usize::MAX);
     if skip >= chunk.data.len() {
         return None;
@@ -99,11 +101,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_lies_behind_the_offset_is_shown() {
+    fn only_output_from_the_offset_on_is_sent() {
         let chunk = v1::ReadLogsResponse { data: "abcdef".into(), offset: 10, ..Default::default() };
-        assert_eq!(behind(chunk.clone(), 16), None);
-        let part = behind(chunk.clone(), 14).unwrap();
+        assert_eq!(output_from(chunk.clone(), 16), None);
+        let part = output_from(chunk.clone(), 14).unwrap();
         assert_eq!((part.data.as_ref(), part.offset), (b"ef".as_ref(), 14));
-        assert_eq!(behind(chunk, 0).unwrap().offset, 10);
+        assert_eq!(output_from(chunk, 0).unwrap().offset, 10);
     }
 }

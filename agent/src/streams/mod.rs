@@ -1,5 +1,9 @@
-//! Streams that the gateway opens: one per viewer or request, independent of each other and of the control stream. A slow one is held
-//! back by its own flow control and by the shim's bound for viewers; it delays no other.
+//! Serves the QUIC streams that the *gateway* (the node that this host is connected to) opens for users: one for each request or
+//! *viewer*, a client that is attached to a runner's terminal. Most are passed on to the runner's *shim*, the process that owns that
+//! terminal.
+//!
+//! The streams are independent of each other and of the control stream. A slow one is held back by its own flow control and by the
+//! shim's queue limit, and delays no other.
 
 mod attach;
 mod ended;
@@ -25,16 +29,16 @@ use crate::registry::Registry;
 use crate::runner::{self, Client, ClientError};
 use crate::sessions::Sessions;
 
-/// Streams served at once on one link.
+/// The most streams that are served at once on one connection.
 pub(crate) const STREAMS_MAX: usize = 256;
 
-/// The gateway writes the header with the opening; one that does not come is not waited for.
+/// The gateway sends the header when it opens a stream; a stream without one is dropped after this time.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Bytes gathered into one write when frames come faster than they leave.
+/// How many bytes are batched into one write when replies are produced faster than they can be sent.
 const WRITE_BYTES: usize = 64 * 1024;
 
-/// Local order inside the connection: control before viewers before logs.
+/// Send priorities within the connection: the control stream comes before viewers, and viewers before logs.
 pub(crate) const PRIORITY_CONTROL: i32 = 10;
 const PRIORITY_ATTACH: i32 = 5;
 
@@ -51,8 +55,8 @@ pub(crate) async fn accept(connection: quinn::Connection, sessions: Arc<Sessions
     }
 }
 
-/// How many streams may be open together with one of this kind. Streams that only watch leave capacity for those that type, and those
-/// leave capacity for short requests and for the refusals themselves.
+/// A request of this kind is refused when more streams than this are open in total. The limits are staggered, so that streams that only
+/// watch leave capacity for interactive ones, and those leave capacity for short requests and for sending refusals.
 fn limit(request: Option<&Request>) -> usize {
     match request {
         Some(Request::Logs(logs)) if logs.read.as_ref().is_some_and(|read| read.follow) => 192,
@@ -85,9 +89,9 @@ async fn serve(send: SendStream, recv: RecvStream, sessions: &Arc<Sessions>, ope
         Some(Request::Screen(screen)) => serve_screen(screen, &mut writer, registry).await,
         Some(Request::Input(input)) => serve_input(input, &mut writer, registry).await,
         Some(Request::Tunnel(open)) => Box::pin(tunnel::serve(open, &mut writer, reader, sessions)).await,
-        Some(Request::Lend(asked)) => Box::pin(tunnel::lend(asked, &mut writer, sessions)).await,
-        Some(Request::ProjectFile(asked)) => project_file::serve(asked, &mut writer, sessions).await,
-        Some(Request::Question(asked)) => match sessions.inbox.whole(&asked.id) {
+        Some(Request::Lend(stream)) => Box::pin(tunnel::lend(stream, &mut writer, sessions)).await,
+        Some(Request::ProjectFile(stream)) => project_file::serve(stream, &mut writer, sessions).await,
+        Some(Request::Question(stream)) => match sessions.inbox.whole(&stream.id) {
             Some(whole) => writer.write(Reply::Question(whole)).await,
             None => Err(StreamFailure::refused("session", "its host does not have the question at present")),
         },
@@ -137,16 +141,16 @@ async fn next_while_wanted<T>(items: &mut mpsc::Receiver<T>, writer: &Writer) ->
     }
 }
 
-/// Turns true when the runner behind `client` has ended or its shim is gone.
+/// Returns a flag that becomes true when the runner behind `client` has ended or its shim is gone.
 fn ended_flag(client: &Client) -> watch::Receiver<bool> {
     let mut observations = client.watch();
     let (sender, flag) = watch::channel(false);
     tokio::spawn(async move {
         loop {
             let state = observations.borrow_and_update().state();
-            let over = matches!(state, v1::RunnerState::Terminated | v1::RunnerState::Failed);
+            let has_ended = matches!(state, v1::RunnerState::Terminated | v1::RunnerState::Failed);
             tokio::select! {
-                changed = observations.changed(), if !over => if changed.is_err() { break },
+                changed = observations.changed(), if !has_ended => if changed.is_err() { break },
                 () = sender.closed() => return,
                 else => break,
             }
@@ -238,12 +242,12 @@ impl Writer {
     }
 
     async fn write(&mut self, reply: Reply) -> Result<(), StreamFailure> {
-        self.gather(reply)?;
+        self.queue(reply)?;
         self.flush().await
     }
 
     /// Adds one reply to the next write.
-    fn gather(&mut self, reply: Reply) -> Result<(), StreamFailure> {
+    fn queue(&mut self, reply: Reply) -> Result<(), StreamFailure> {
         let reply = v1::HostStreamReply { reply: Some(reply) };
         frame::encode(&reply, &mut self.buffer).map_err(|error| {
             warn!(%error, bytes = reply.encoded_len(), "a reply does not fit one frame");
@@ -251,7 +255,7 @@ impl Writer {
         })
     }
 
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.buffer.len() < WRITE_BYTES
     }
 

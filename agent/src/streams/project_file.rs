@@ -1,4 +1,4 @@
-//! Reads `.stratavore.yaml` in a directory of this host, for a launch that is not committed yet.
+//! Reads `.stratavore.yaml` from a directory of this host. A node asks for it while it handles a launch, before it commits the launch.
 
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
@@ -13,26 +13,28 @@ use super::{StreamFailure, Writer};
 use crate::sessions::Sessions;
 
 pub(super) async fn serve(
-    asked: v1::ProjectFileStream,
+    request: v1::ProjectFileStream,
     writer: &mut Writer,
     sessions: &Sessions,
 ) -> Result<(), StreamFailure> {
     let private = sessions.private_dirs();
-    let reply = tokio::task::spawn_blocking(move || read(asked.directory.as_ref(), &private)).await;
+    let reply = tokio::task::spawn_blocking(move || read(request.directory.as_ref(), &private)).await;
     writer.write(Reply::ProjectFile(reply.map_err(|_| StreamFailure::Closed)?)).await
 }
 
+/// Reads the file in `directory`. A directory that is missing, or is inside one of the agent's `private` directories, gets an empty
+/// reply.
 fn read(directory: &Path, private: &[PathBuf]) -> v1::ProjectFileReply {
     let opened =
         rustix::fs::open(directory, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty());
     let Some(opened) = opened.ok().filter(|_| directory.is_absolute()) else {
         return v1::ProjectFileReply::default();
     };
-    // By its descriptor, so that no link can be changed between the check and the reading.
+    // The directory is accessed through its descriptor, so that no symlink can be changed between the check and the read.
     let directory = &PathBuf::from(format!("/proc/self/fd/{}", opened.as_raw_fd()));
     let is_private =
         |real: PathBuf| private.iter().flat_map(|dir| dir.canonicalize()).any(|dir| real.starts_with(dir));
-    // A directory that cannot be entered is left for the start to report.
+    // A directory that cannot be entered is no error here; the start of the runner reports it.
     if directory.read_link().map_or(true, is_private) || !directory.join(".").is_dir() {
         return v1::ProjectFileReply::default();
     }

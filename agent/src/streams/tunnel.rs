@@ -1,4 +1,6 @@
-//! Lets a user work beside the agent: a command in the session's tree, a connection to one of its ports, a checkpoint, a rewind.
+//! Serves a *tunnel*, a stream through which a user works on a session alongside its coding agent. The user can run a command in the
+//! session's files, connect to a port on its host, take a *checkpoint* (a saved state of the files), or *rewind* the files to an
+//! earlier checkpoint.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -13,7 +15,7 @@ use rustix::process::{Pid, Signal};
 use rustix::pty::OpenptFlags;
 use rustix::termios::Winsize;
 use stratavore_proto::frame::FrameReader;
-use stratavore_proto::v1::attach_request::Message as Typed;
+use stratavore_proto::v1::attach_request::Message as Request;
 use stratavore_proto::v1::attach_response::Message;
 use stratavore_proto::v1::host_stream_reply::Reply;
 use stratavore_proto::v1::tunnel_open::Purpose;
@@ -30,8 +32,8 @@ use crate::account;
 use crate::sessions::{self, Exec, Sessions};
 
 const CHUNK_BYTES: usize = 64 * 1024;
-/// The wait after a command's end: its background processes may hold its output open.
-const QUIET: Duration = Duration::from_millis(200);
+/// How long to wait for more output after a command has exited. Its background processes may hold the output open forever.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
 type Served = Result<(), StreamFailure>;
 
@@ -49,8 +51,9 @@ fn output(data: Bytes, stderr: bool) -> Reply {
     reply(Message::Output(v1::AttachOutput { data, offset: 0, stderr }))
 }
 
-pub(super) async fn lend(asked: v1::LendStream, writer: &mut Writer, sessions: &Sessions) -> Served {
-    writer.write(output(sessions.lend(asked).await?.into(), false)).await
+/// Uploads a directory of this host as a checkpoint, for a session that starts on another host. The reply describes the checkpoint.
+pub(super) async fn lend(request: v1::LendStream, writer: &mut Writer, sessions: &Sessions) -> Served {
+    writer.write(output(sessions.lend(request).await?.into(), false)).await
 }
 
 pub(super) async fn serve(
@@ -61,18 +64,18 @@ pub(super) async fn serve(
 ) -> Served {
     let open = tunnel.open.take().unwrap_or_default();
     writer.write(reply(Message::Ready(v1::AttachReady::default()))).await?;
-    let (session_run, resting) = sessions.visit(&open.session_id).await?;
+    let (session_run, visit_guard) = sessions.visit(&open.session_id).await?;
     let mut exit = v1::Exit { code: Some(0), ..v1::Exit::default() };
     let may_change = matches!(open.purpose, Some(Purpose::Exec(_)));
     match open.purpose {
         Some(Purpose::Checkpoint(_)) => session_run.store_now().await?,
         Some(Purpose::Rewind(turn)) => session_run.rewind(turn).await?,
         Some(Purpose::Port(port)) => {
-            drop(resting);
+            drop(visit_guard);
             connect(port, writer, reader).await?;
         }
         Some(Purpose::Exec(exec)) => {
-            drop(resting);
+            drop(visit_guard);
             let Exec { command, uid, route: _route } = session_run.exec(exec.command, tunnel).await?;
             exit = run((command, uid), exec.size, writer, reader).await?;
         }
@@ -81,8 +84,9 @@ pub(super) async fn serve(
         }
     }
     writer.write(reply(Message::Exit(v1::AttachExit { exit: Some(exit) }))).await?;
-    if may_change && let Ok((session_run, _resting)) = sessions.visit(&open.session_id).await {
-        // A failure shows at the next checkpoint, and keeps the tree from being removed.
+    if may_change && let Ok((session_run, _visit_guard)) = sessions.visit(&open.session_id).await {
+        // The command may have changed files, so they are saved. If that fails, the next checkpoint reports it, and the files are not
+        // removed meanwhile.
         session_run.store_now().await.ok();
     }
     Ok(())
@@ -98,13 +102,13 @@ async fn connect(port: u32, writer: &mut Writer, reader: FrameReader<RecvStream>
     stream.set_nodelay(true).ok();
     let ((from, to), writer, never) = (stream.into_split(), Mutex::new(writer), CancellationToken::new());
     tokio::select! {
-        shown = show(Some(from), false, &writer, &never) => shown,
-        () = feed(reader, to, None) => Err(StreamFailure::Closed),
+        forwarded = forward_output(Some(from), false, &writer, &never) => forwarded,
+        () = forward_input(reader, to, None) => Err(StreamFailure::Closed),
     }
 }
 
 /// Our ends of a command's terminal or pipes.
-struct Ends {
+struct CommandIo {
     input: pipe::Sender,
     output: pipe::Receiver,
     errors: Option<pipe::Receiver>,
@@ -114,8 +118,8 @@ struct Ends {
 fn spawn(
     (mut command, uid): (Command, Option<u32>),
     size: Option<v1::WindowSize>,
-) -> io::Result<(Child, Ends)> {
-    let hand_over = |ends: &[BorrowedFd<'_>]| uid.map_or(Ok(()), |uid| account::hand_over(ends, uid));
+) -> io::Result<(Child, CommandIo)> {
+    let chown_stdio = |ends: &[BorrowedFd<'_>]| uid.map_or(Ok(()), |uid| account::chown_stdio(ends, uid));
     let ends = if let Some(size) = size {
         let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
         let master = rustix::pty::openpt(flags)?;
@@ -123,21 +127,21 @@ fn spawn(
         rustix::pty::unlockpt(&master)?;
         let slave = rustix::pty::ioctl_tiocgptpeer(&master, flags)?;
         resize(&master, size);
-        hand_over(&[slave.as_fd()])?;
+        chown_stdio(&[slave.as_fd()])?;
         rustix::io::ioctl_fionbio(&master, true)?;
         command.stdin(slave.try_clone()?).stdout(slave.try_clone()?).stderr(slave);
         let input = pipe::Sender::from_owned_fd_unchecked(master.try_clone()?)?;
         let output = pipe::Receiver::from_owned_fd_unchecked(master.try_clone()?)?;
-        Ends { input, output, errors: None, terminal: Some(master) }
+        CommandIo { input, output, errors: None, terminal: Some(master) }
     } else {
         let ((input, stdin), (stdout, output), (stderr, errors)) =
             (pipe::pipe()?, pipe::pipe()?, pipe::pipe()?);
-        hand_over(&[stdin.as_fd(), stdout.as_fd(), stderr.as_fd()])?;
+        chown_stdio(&[stdin.as_fd(), stdout.as_fd(), stderr.as_fd()])?;
         command
             .stdin(Stdio::from(stdin.into_blocking_fd()?))
             .stdout(stdout.into_blocking_fd()?)
             .stderr(stderr.into_blocking_fd()?);
-        Ends { input, output, errors: Some(errors), terminal: None }
+        CommandIo { input, output, errors: Some(errors), terminal: None }
     };
     Ok((command.spawn()?, ends))
 }
@@ -161,16 +165,16 @@ async fn run(
     let running = async {
         tokio::try_join!(
             waiting,
-            show(Some(ends.output), false, &writer, &ended),
-            show(ends.errors, true, &writer, &ended)
+            forward_output(Some(ends.output), false, &writer, &ended),
+            forward_output(ends.errors, true, &writer, &ended)
         )
     };
     let ran = tokio::select! {
         ran = running => ran,
-        () = feed(reader, ends.input, ends.terminal) => Err(StreamFailure::Closed),
+        () = forward_input(reader, ends.input, ends.terminal) => Err(StreamFailure::Closed),
         _ = abandoned => Err(StreamFailure::Closed),
     };
-    // The user has disconnected, as at the end of an ssh connection.
+    // If the command is still running, the user has disconnected. It gets SIGHUP, as at the end of an ssh connection.
     if let Some(group) = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)) {
         rustix::process::kill_process_group(group, Signal::HUP).ok();
     }
@@ -178,7 +182,7 @@ async fn run(
     Ok(v1::Exit { code: status.code(), signal: status.signal(), ..v1::Exit::default() })
 }
 
-async fn show(
+async fn forward_output(
     from: Option<impl AsyncRead + Unpin>,
     stderr: bool,
     writer: &Mutex<&mut Writer>,
@@ -188,9 +192,9 @@ async fn show(
     loop {
         let quiet = async {
             ended.cancelled().await;
-            tokio::time::sleep(QUIET).await;
+            tokio::time::sleep(DRAIN_TIMEOUT).await;
         };
-        // A terminal signals its end with an error.
+        // A terminal signals its end with a read error, so any error counts as the end of the output.
         let length = tokio::select! {
             biased;
             read = from.read(&mut chunk) => read.unwrap_or(0),
@@ -203,14 +207,18 @@ async fn show(
     }
 }
 
-/// Returns when the user has disconnected.
-async fn feed(mut reader: FrameReader<RecvStream>, to: impl AsyncWrite + Unpin, terminal: Option<OwnedFd>) {
+/// Forwards the user's input and window size to the command or port. Returns when the user has disconnected.
+async fn forward_input(
+    mut reader: FrameReader<RecvStream>,
+    to: impl AsyncWrite + Unpin,
+    terminal: Option<OwnedFd>,
+) {
     let mut to = Some(to);
     while let Ok(Some(AttachRequest { message })) = reader.next().await {
         match (message, &mut to) {
-            (Some(Typed::Input(data)), Some(to)) => drop(to.write_all(&data).await),
-            (Some(Typed::CloseInput(_)), to) => *to = None,
-            (Some(Typed::Resize(size)), _) => terminal.iter().for_each(|master| resize(master, size)),
+            (Some(Request::Input(data)), Some(to)) => drop(to.write_all(&data).await),
+            (Some(Request::CloseInput(_)), to) => *to = None,
+            (Some(Request::Resize(size)), _) => terminal.iter().for_each(|master| resize(master, size)),
             _ => {}
         }
     }

@@ -1,22 +1,28 @@
-//! How long runners may run without contact with the leader: one deadline per runner, derived from the newest grant (the leader's
-//! answer to a lease renewal). Rule numbers (P5, P10, P13 and others) refer to docs/protocol.md.
+//! Computes each runner's deadline: the time at which it must be dead unless the host hears from the leader again.
 //!
-//! A `stop` runner may run without contact for a time called its *hold*; a `keep` runner has no such limit. The deadline is enforced by
-//! the runner's *shim*, the process that owns its terminal. Grants normally only move deadlines later. The exception is a *bounding
-//! grant*, which brings them back to normal after maintenance, or when the host is no longer its cluster's only one.
+//! The agent renews the host's lease periodically, and the leader answers each renewal with a *grant*. Deadlines are counted from the
+//! newest grant. Without contact with the leader, a `stop` runner is stopped after a time called its *hold*, and a `keep` runner keeps
+//! running. The runner's *shim*, the process that owns its terminal, enforces the deadline.
+//!
+//! Grants normally only move deadlines later. The exception is a *bounding grant*, which shortens them to the normal hold after cluster
+//! maintenance, or when the host is no longer the cluster's only one. Grants are valid for one *host epoch*, which lasts from the
+//! host's admission until the leader declares its runners dead.
+//!
+//! [`Core`] is the state of the supervisor, and `out` collects the effects that its caller must execute.
 
 use std::fmt;
 
 use stratavore_proto::v1;
 
 use super::effect::Effect;
-use super::entry::{Entry, Phase};
+use super::entry::{Phase, RunnerEntry};
 use super::{Core, Out};
 use crate::epoch::RunnerKey;
 
 const NS_PER_MS: u64 = 1_000_000;
 
-/// P5: the percentage of a hold that a runner may use. The leader waits 101 %, so that each clock may drift by 1 %.
+/// The percentage of a hold that a runner may use. The leader waits 101 % before it declares the runner dead, so each of the two clocks
+/// may drift by 1 % (rule P5 in docs/protocol.md).
 const USED_PERCENT: u64 = 99;
 
 /// A later deadline is sent to a shim only if it is later by at least the hold divided by this. With a hold of 120 s that is 7.5 s: at
@@ -26,9 +32,10 @@ const STEP_DIVISOR: u64 = 16;
 /// The least time that must remain until the deadline for a runner to be started, in ns. A shim starts within milliseconds; with too
 /// little time a slow one would be killed before its first report. This is less than the shortest lease that a cluster may configure
 /// minus one renewal period, so a fresh grant leaves enough.
-const START_NEEDS_NS: u64 = 500_000_000;
+const START_MARGIN_NS: u64 = 500_000_000;
 
-/// The `fence` value reported by a host that cannot make a shim's death kill its process tree (P11). Its runners count as `keep`.
+/// The `fence` field of a report names the mechanism that kills a runner's processes when its shim dies. This value means that the host
+/// has no such mechanism, so its runners count as `keep` (rule P11).
 const FENCE_WEAK: &str = "weak";
 
 /// A time of CLOCK_BOOTTIME in ns at which a runner must be dead, or never.
@@ -36,10 +43,10 @@ const FENCE_WEAK: &str = "weak";
 pub struct Deadline(u64);
 
 impl Deadline {
-    /// Keeps running without contact.
+    /// No deadline: the runner keeps running without contact.
     pub const NEVER: Self = Self(u64::MAX);
 
-    /// At `ns` of CLOCK_BOOTTIME.
+    /// The deadline at `ns` nanoseconds of CLOCK_BOOTTIME.
     #[must_use]
     pub const fn at(ns: u64) -> Self {
         Self(ns)
@@ -63,7 +70,7 @@ impl Deadline {
         self.0 != u64::MAX
     }
 
-    /// Ns of CLOCK_BOOTTIME; `u64::MAX` for never.
+    /// The deadline in ns of CLOCK_BOOTTIME; `u64::MAX` for never.
     #[must_use]
     pub const fn ns(self) -> u64 {
         self.0
@@ -76,15 +83,16 @@ impl fmt::Display for Deadline {
     }
 }
 
-/// What happens to a runner without contact (P9); fixed per placement.
+/// Whether a runner keeps running without contact, or else for how long. The cluster fixes this when it places the runner (rule P9).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+// RENAME: DisconnectPolicy
 pub struct Terms {
     pub keep: bool,
     pub hold_ms: u64,
 }
 
 impl Terms {
-    /// The terms in a start request.
+    /// Reads the policy from a start request.
     #[must_use]
     pub const fn of_start(start: &v1::RunnerStart) -> Self {
         Self { keep: start.keep, hold_ms: start.hold_ms }
@@ -100,31 +108,34 @@ pub struct ShimLease {
 
 /// The newest grant of the current host epoch, without any extension that a bounding grant has since cancelled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+// RENAME: AcceptedGrant
 pub struct Granted {
     /// When the agent sent the renewal that this grant answers, in ns of CLOCK_BOOTTIME. Deadlines are counted from this time.
+    // RENAME: renewal_sent_ns
     pub b0_ns: u64,
     /// The length of the host's lease.
     pub lease_ns: u64,
-    /// By how much maintenance extends every hold (P13); 0 outside maintenance.
+    /// By how much maintenance extends every hold (rule P13); 0 outside maintenance.
+    // RENAME: hold_extension_ns
     pub widen_ns: u64,
-    /// Whether the grant sets no deadlines, because this is the cluster's only host (P13).
+    /// Whether the grant sets no deadlines, because this is the cluster's only host (rule P13).
     pub unbounded: bool,
 }
 
 impl Granted {
-    /// The deadline that this grant gives one runner (P5). `acknowledged` says whether the runner's first `running` report is
-    /// committed; until then it counts as `stop`, with the lease as its hold (P10).
+    /// The deadline that this grant gives one runner (rule P5). `acknowledged` says whether the runner's first `running` report is
+    /// committed; until then it counts as `stop`, with the lease as its hold (rule P10).
     #[must_use]
     pub fn deadline(&self, terms: Terms, acknowledged: bool) -> Deadline {
         if self.unbounded || (terms.keep && acknowledged) {
             return Deadline::NEVER;
         }
         let hold_ns = if acknowledged { hold_ns(terms, self.lease_ns) } else { self.lease_ns };
-        let lives_ns = hold_ns.saturating_add(self.widen_ns) / 100 * USED_PERCENT;
-        Deadline(self.b0_ns.saturating_add(lives_ns))
+        let lifetime_ns = hold_ns.saturating_add(self.widen_ns) / 100 * USED_PERCENT;
+        Deadline(self.b0_ns.saturating_add(lifetime_ns))
     }
 
-    /// The deadline that a new runner starts with (P10).
+    /// The deadline that a new runner starts with (rule P10).
     #[must_use]
     pub fn first_deadline(&self, terms: Terms) -> Deadline {
         self.deadline(terms, false)
@@ -136,14 +147,14 @@ fn hold_ns(terms: Terms, lease_ns: u64) -> u64 {
     terms.hold_ms.saturating_mul(NS_PER_MS).max(lease_ns)
 }
 
-/// The lease of one runner, as the core knows it.
+/// What the supervisor knows about the deadline of one runner.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct RunnerLease {
-    /// Unknown until the start request or the shim reports them.
+    /// `None` until the start request or the shim has supplied the policy.
     pub(super) terms: Option<Terms>,
-    /// Its first `running` report is committed.
+    /// Whether the cluster has committed the runner's first `running` report.
     pub(super) acknowledged: bool,
-    /// Revision of its first report as running that this process saw.
+    /// The revision number of the first `running` report that this agent process saw.
     running_rev: Option<u64>,
     /// The deadline that the shim should have; only a bounding grant lowers it.
     target: Option<Deadline>,
@@ -154,8 +165,8 @@ pub(super) struct RunnerLease {
 }
 
 impl RunnerLease {
-    /// The lease of a runner whose start has been requested, but whose shim is not started yet: it has terms and no deadline.
-    pub(super) const fn ordered(terms: Terms) -> Self {
+    /// The lease of a runner whose start has been requested, but whose shim is not started yet: it has a policy and no deadline.
+    pub(super) const fn requested(terms: Terms) -> Self {
         Self {
             terms: Some(terms),
             acknowledged: false,
@@ -167,13 +178,13 @@ impl RunnerLease {
     }
 
     /// Records that the shim is being started with `deadline`.
-    pub(super) const fn armed(&mut self, deadline: Deadline) {
+    pub(super) const fn record_start(&mut self, deadline: Deadline) {
         self.target = Some(deadline);
         self.sent = Some(deadline);
         self.confirmed = None;
     }
 
-    /// P13: whether the runner needs no deadline, or its shim has confirmed a finite one that is no later than the target.
+    /// Whether the runner needs no deadline, or its shim has confirmed a finite one that is no later than the target (rule P13).
     fn is_bounded(&self) -> bool {
         match (self.terms, self.target, self.confirmed) {
             (Some(terms), ..) if terms.keep && self.acknowledged => true,
@@ -204,7 +215,7 @@ pub(super) fn raise_all(core: &mut Core, granted: &Granted, out: &mut Out) {
     }
 }
 
-fn raise(key: &RunnerKey, entry: &mut Entry, granted: &Granted, out: &mut Out) {
+fn raise(key: &RunnerKey, entry: &mut RunnerEntry, granted: &Granted, out: &mut Out) {
     let Some(deadline) = granted_deadline(entry, granted) else { return };
     let lease = &mut entry.lease;
     let target = lease.target.map_or(deadline, |target| target.max(deadline));
@@ -215,12 +226,12 @@ fn raise(key: &RunnerKey, entry: &mut Entry, granted: &Granted, out: &mut Out) {
     }
 }
 
-/// Applies a bounding grant to every runner. It is the only message that lowers a deadline (P13).
+/// Applies a bounding grant to every runner. It is the only message that lowers a deadline (rule P13).
 pub(super) fn bound_all(core: &mut Core, granted: &Granted, out: &mut Out) {
     for (key, entry) in &mut core.runners {
         if entry.phase == Phase::Starting {
-            // The shim is still starting, possibly with a later deadline from an earlier grant. That deadline is lowered as soon as the
-            // shim answers (`on_leased`); until then the runner does not count as bounded.
+            // The shim is still starting, possibly with a later deadline from an earlier grant. `on_shim_lease` lowers that deadline as
+            // soon as the shim answers; until then `is_bounded` is false for this runner.
             entry.lease.target = entry.lease.terms.map(|terms| granted.first_deadline(terms));
             continue;
         }
@@ -236,42 +247,42 @@ pub(super) fn bound_all(core: &mut Core, granted: &Granted, out: &mut Out) {
     }
 }
 
-/// The deadline that `granted` gives this runner; `None` if it has no live shim, or while its terms are unknown.
-fn granted_deadline(entry: &Entry, granted: &Granted) -> Option<Deadline> {
+/// The deadline that `granted` gives this runner; `None` if it has no live shim, or while its policy is unknown.
+fn granted_deadline(entry: &RunnerEntry, granted: &Granted) -> Option<Deadline> {
     if entry.phase != Phase::Live {
         return None;
     }
     let terms = entry.lease.terms?;
-    // Two more kinds count as `keep`: a runner that the cluster does not know (P14), and one whose processes may outlive its shim
-    // (P11).
+    // Two more kinds of runner count as `keep`: an orphaned one, which a restored cluster does not know (rule P14), and one whose
+    // processes may outlive its shim (rule P11).
     let keep = terms.keep || entry.orphaned || entry.report.fence == FENCE_WEAK;
     Some(granted.deadline(Terms { keep, ..terms }, entry.lease.acknowledged || entry.orphaned))
 }
 
-/// P13: whether every runner that may be running either has a confirmed, finite deadline or counts as `keep` and needs none.
+/// Whether every runner that may be running either has a confirmed, finite deadline or counts as `keep` and needs none (rule P13).
 pub(super) fn all_bounded(core: &Core) -> bool {
-    let mut living = core.runners.values().filter(|entry| entry.may_run());
-    living.all(|entry| entry.orphaned || entry.report.fence == FENCE_WEAK || entry.lease.is_bounded())
+    let mut running = core.runners.values().filter(|entry| entry.may_run());
+    running.all(|entry| entry.orphaned || entry.report.fence == FENCE_WEAK || entry.lease.is_bounded())
 }
 
-/// The deadline to start a runner with (P10). `None` if it may not start now: the request names a host epoch other than the current
-/// one, there is no grant yet, or the newest grant leaves too little time.
-pub(super) fn to_arm(core: &Core, start: &v1::RunnerStart) -> Option<Deadline> {
-    let named = start.host_epoch.as_ref().map(crate::epoch::Epoch::from);
-    if named.is_some() && named != core.lease.host_epoch {
+/// The deadline to start a runner with (rule P10). `None` if it may not start now: the request names a host epoch other than the
+/// current one, there is no grant yet, or the newest grant leaves too little time.
+pub(super) fn start_deadline(core: &Core, start: &v1::RunnerStart) -> Option<Deadline> {
+    let requested_epoch = start.host_epoch.as_ref().map(crate::epoch::Epoch::from);
+    if requested_epoch.is_some() && requested_epoch != core.lease.host_epoch {
         return None;
     }
     let deadline = core.lease.granted?.first_deadline(Terms::of_start(start));
     let grace_ns = start.kill_grace_ms.saturating_mul(NS_PER_MS);
     // An idle host is one without runners that the leader allows to renew less often, so its grant may be old. There, a start needs
     // time for two renewal periods and the runner's grace period for stopping.
-    let idle_ns = core.lease.idle_start_needs_ns().map_or(0, |needs_ns| needs_ns.saturating_add(grace_ns));
-    (deadline.ns() > core.lease.now_ns.saturating_add(START_NEEDS_NS.max(idle_ns))).then_some(deadline)
+    let idle_ns = core.lease.idle_start_margin_ns().map_or(0, |margin_ns| margin_ns.saturating_add(grace_ns));
+    (deadline.ns() > core.lease.now_ns.saturating_add(START_MARGIN_NS.max(idle_ns))).then_some(deadline)
 }
 
-/// Handles a shim's report of its lease, which comes when the agent takes over a running shim, or in answer to [`Effect::Lease`].
+/// Handles a shim's report of its lease, which comes when the agent takes over a running shim, or in answer to [`Effect::SetDeadline`].
 /// `reported` is `None` if the shim did not answer.
-pub(super) fn on_leased(core: &mut Core, key: &RunnerKey, reported: Option<ShimLease>, out: &mut Out) {
+pub(super) fn on_shim_lease(core: &mut Core, key: &RunnerKey, reported: Option<ShimLease>, out: &mut Out) {
     let bounding = core.lease.is_bounding();
     let Some(entry) = core.runners.get_mut(key) else { return };
     let lease = &mut entry.lease;
@@ -297,14 +308,14 @@ pub(super) fn on_leased(core: &mut Core, key: &RunnerKey, reported: Option<ShimL
     }
 }
 
-/// Records the first `running` report, whose acknowledgement ends the period in which every runner counts as `stop`.
-pub(super) fn note_running(entry: &mut Entry) {
+/// Records the revision of the first `running` report. Until the cluster acknowledges that report, even a `keep` runner has a deadline.
+pub(super) fn record_first_running(entry: &mut RunnerEntry) {
     if entry.phase == Phase::Live && entry.lease.running_rev.is_none() {
         entry.lease.running_rev = Some(entry.report.rev);
     }
 }
 
-/// The cluster has committed reports of `key` up to `rev`.
+/// Handles the cluster's acknowledgement that it has committed the reports about `key` up to revision `rev`.
 pub(super) fn on_acknowledged(core: &mut Core, key: &RunnerKey, rev: u64, out: &mut Out) {
     let Some(entry) = core.runners.get_mut(key) else { return };
     let lease = &mut entry.lease;
@@ -312,9 +323,9 @@ pub(super) fn on_acknowledged(core: &mut Core, key: &RunnerKey, rev: u64, out: &
         return;
     }
     lease.acknowledged = true;
-    let kept = lease.terms.is_some_and(|terms| terms.keep);
-    if kept {
-        // P5: no deadline from now on, with or without a further grant.
+    let is_keep = lease.terms.is_some_and(|terms| terms.keep);
+    if is_keep {
+        // A `keep` runner has no deadline from now on, whether or not another grant arrives (rule P5).
         let (deadline, key) = (Deadline::NEVER, key.clone());
         (lease.target, lease.sent) = (Some(deadline), Some(deadline));
         out.push(Effect::Lease { key, deadline, lower: false });

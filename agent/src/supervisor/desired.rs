@@ -1,13 +1,21 @@
-//! Desired state: what the cluster wants on this host, at which state index.
+//! Applies the cluster's desired state to the runners on this host.
+//!
+//! A *desired set* is a node's list of the runners that should run or stop on this host; each item is an *order*. A *full* set lists
+//! all runners of the host, and any other set lists only changes. Each set carries the Raft index of the state that it was built from,
+//! prefixed by the cluster's *incarnation*, a number that each restore raises. An *epoch* is one start of a runner, and is named by the
+//! index at which the runner was placed.
+//!
+//! Before it starts a runner, the agent records a *start intent*: it creates the runner's directory and syncs the index to disk. Then
+//! it spawns the *shim*, the process that owns the runner's terminal. An epoch is *settled* once the cluster has acknowledged its end.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use stratavore_proto::v1;
 use tracing::{info, warn};
 
-use super::deadline::{Terms, to_arm};
+use super::deadline::{Terms, start_deadline};
 use super::effect::Effect;
-use super::entry::{Entry, Phase, REASON_NOT_WANTED, Want};
+use super::entry::{DesiredState, Phase, REASON_NOT_WANTED, RunnerEntry};
 use super::halt::{self, execute_stop};
 use super::{Core, Out, STARTS_MAX};
 use crate::epoch::{Epoch, RunnerKey};
@@ -15,7 +23,8 @@ use crate::epoch::{Epoch, RunnerKey};
 /// Reason shown while a start waits for disk space.
 pub(super) const REASON_DISK_FULL: &str = "disk_full";
 
-/// Handles one frame of desired state. A set may come in several frames (`more`); only its last one counts as seen.
+/// Handles one frame of a desired set. A set may span several frames (`more`); the index in `core.seen` advances only with the last
+/// one.
 pub(super) fn on_desired(core: &mut Core, desired: v1::Desired, out: &mut Out) {
     let Some(index) = desired.index.as_ref().map(Epoch::from) else {
         warn!("a desired set without index is ignored");
@@ -31,20 +40,21 @@ pub(super) fn on_desired(core: &mut Core, desired: v1::Desired, out: &mut Out) {
     let stale = index < core.seen;
     let mut set = core.partial.take().unwrap_or_default();
     for mut order in desired.runners {
-        // An older state proves nothing about what is here.
+        // `ran` says that the cluster has seen this epoch running here. A set that is older than one already applied is not trusted on
+        // that.
         order.ran &= !stale;
         match RunnerKey::from_wire(&order.runner, order.epoch.as_ref()) {
             Ok(key) => {
-                set.named.insert(key.clone());
-                // Starts ordered by an earlier incarnation were recalled when this one began.
-                let recalled = key.epoch().incarnation < index.incarnation;
-                let may_start = !stale && key.epoch() <= index && !recalled;
+                set.listed.insert(key.clone());
+                // A new incarnation cancels all starts that an earlier one had ordered.
+                let cancelled = key.epoch().incarnation < index.incarnation;
+                let may_start = !stale && key.epoch() <= index && !cancelled;
                 on_order(core, key.clone(), order, desired.full, may_start, &mut set.intents, out);
-                if recalled {
+                if cancelled {
                     end_unstarted(core, key, out);
                 }
             }
-            Err(error) => warn!(%error, "an order names no runner"),
+            Err(error) => warn!(%error, "an order has an invalid runner id or epoch and is ignored"),
         }
     }
     if desired.more {
@@ -52,7 +62,7 @@ pub(super) fn on_desired(core: &mut Core, desired: v1::Desired, out: &mut Out) {
         return;
     }
     if desired.full && !stale {
-        remove_absent(core, &set.named, index, out);
+        remove_absent(core, &set.listed, index, out);
     }
     let advanced = index > core.seen;
     core.seen = core.seen.max(index);
@@ -61,19 +71,21 @@ pub(super) fn on_desired(core: &mut Core, desired: v1::Desired, out: &mut Out) {
     }
 }
 
-/// The part of a set that has come so far.
+/// The frames of a desired set that have arrived so far.
 #[derive(Debug, Default)]
-pub(super) struct Partial {
-    named: BTreeSet<RunnerKey>,
-    /// Their directories are created with the last frame: only then does the index that ordered them count as seen.
+pub(super) struct PartialSet {
+    listed: BTreeSet<RunnerKey>,
+    /// The runners to start. Their directories are created with the last frame, because only then may the set's index be synced to
+    /// disk.
     intents: Vec<RunnerKey>,
 }
 
-/// The link broke within a set: its starts wait for the next one.
+/// Discards a partly received set after the connection broke. Its starts wait for the next set.
 pub(super) fn drop_partial(core: &mut Core) {
     for key in core.partial.take().unwrap_or_default().intents {
-        if let Some(entry) = core.runners.get_mut(&key).filter(|entry| entry.phase == Phase::Intending) {
-            entry.phase = Phase::Held;
+        if let Some(entry) = core.runners.get_mut(&key).filter(|entry| entry.phase == Phase::RecordingIntent)
+        {
+            entry.phase = Phase::Postponed;
         }
     }
 }
@@ -88,88 +100,95 @@ fn on_order(
     out: &mut Out,
 ) {
     let want = match order.want() {
-        v1::Want::Run => Want::Run,
+        v1::Want::Run => DesiredState::Run,
         v1::Want::Stop => {
             let reason =
                 if order.stop_reason.is_empty() { "stopped".into() } else { order.stop_reason.clone() };
-            Want::Stop { force: order.force, reason }
+            DesiredState::Stop { force: order.force, reason }
         }
-        v1::Want::Gone => Want::Gone,
+        v1::Want::Gone => DesiredState::Gone,
         v1::Want::Unspecified => {
             warn!(runner = %key, want = order.want, "an order that this version does not know is ignored");
             return;
         }
     };
-    if order.ran && is_blank(core, &key) {
+    if order.ran && is_unexecuted_intent(core, &key) {
         core.runners.remove(&key);
         core.dirty.remove(&key);
-        on_vanished(core, key, out);
+        on_missing_directory(core, key, out);
     } else if core.runners.contains_key(&key) {
         on_known(core, &key, want, order.start, may_start, intents, out);
     } else if core.settled.contains(&key) {
-        // Acknowledged once; a full set that still names it comes from a state that does not know (restore, lag).
+        // The cluster has acknowledged this end before. A full set that still lists the epoch comes from a restored or lagging node, so
+        // the end must be reported again.
         if full {
             out.push(Effect::Recall { key });
         }
     } else if order.ran {
-        on_vanished(core, key, out);
+        on_missing_directory(core, key, out);
     } else {
         on_unknown(core, key, want, order.start, may_start, intents, out);
     }
 }
 
-/// P30: an order of an earlier incarnation never gets a lease to start under. Its end lets the cluster place the runner again.
+/// Fails a start that an earlier incarnation ordered, since it will never get a lease. Reporting this end lets the cluster place the
+/// runner again (rule P30 in docs/protocol.md).
 fn end_unstarted(core: &mut Core, key: RunnerKey, out: &mut Out) {
-    let waits = |entry: &&mut Entry| matches!(entry.phase, Phase::Held | Phase::Intending | Phase::Intended);
-    if let Some(entry) = core.runners.get_mut(&key).filter(waits) {
-        entry.phase = Phase::Concluding;
+    let is_waiting = |entry: &&mut RunnerEntry| {
+        matches!(entry.phase, Phase::Postponed | Phase::RecordingIntent | Phase::IntentRecorded)
+    };
+    if let Some(entry) = core.runners.get_mut(&key).filter(is_waiting) {
+        entry.phase = Phase::EndingUnstarted;
         let reason = "lease_expired: the cluster was recovered before it could start".to_owned();
         out.push(Effect::Conclude { key, state: v1::RunnerState::Failed, reason });
     }
 }
 
-/// Whether the only trace here is a start intent that this process found and that was never executed.
-fn is_blank(core: &Core, key: &RunnerKey) -> bool {
-    core.runners.get(key).is_some_and(|entry| entry.phase == Phase::Intended && entry.start.is_none())
+/// Whether this host has nothing of `key` but a start intent that was found on disk at startup and never executed.
+fn is_unexecuted_intent(core: &Core, key: &RunnerKey) -> bool {
+    core.runners.get(key).is_some_and(|entry| entry.phase == Phase::IntentRecorded && entry.start.is_none())
 }
 
-/// A request about an epoch that is on this host.
+/// Handles an order for an epoch that is on this host.
 fn on_known(
     core: &mut Core,
     key: &RunnerKey,
-    want: Want,
+    want: DesiredState,
     start: Option<v1::RunnerStart>,
     may_start: bool,
     intents: &mut Vec<RunnerKey>,
     out: &mut Out,
 ) {
     let Some(entry) = core.runners.get_mut(key) else { return };
-    if want != Want::Gone {
+    if want != DesiredState::Gone {
         entry.orphaned = false;
     }
-    entry.want.raise(want);
-    if entry.want == Want::Run {
+    entry.want.escalate(want);
+    if entry.want == DesiredState::Run {
         let Some(start) = start else { return };
         entry.lease.terms.get_or_insert_with(|| Terms::of_start(&start));
-        let waits = matches!(entry.phase, Phase::Held | Phase::Intending | Phase::Intended);
-        // Whether its shim ever came to run is not known yet, and the order is not sent twice.
-        let unclear = entry.phase == Phase::Starting && entry.start.is_none();
-        if !may_start || !(waits || unclear) {
+        let is_waiting =
+            matches!(entry.phase, Phase::Postponed | Phase::RecordingIntent | Phase::IntentRecorded);
+        // After an agent restart it may be unknown whether the shim was spawned. The order is kept in case it was not, since the node
+        // does not send it twice.
+        let spawn_unknown = entry.phase == Phase::Starting && entry.start.is_none();
+        if !may_start || !(is_waiting || spawn_unknown) {
             return;
         }
-        // An intent found on disk after a restart waits for exactly this; its index may not have become durable.
-        if waits && entry.start.is_none() && entry.phase != Phase::Intending {
-            entry.phase = Phase::Intending;
+        // An intent that was found on disk after a restart needs this order to start. It is recorded again, since its index may not
+        // have reached the disk.
+        if is_waiting && entry.start.is_none() && entry.phase != Phase::RecordingIntent {
+            entry.phase = Phase::RecordingIntent;
             intents.push(key.clone());
         }
-        // The same order under a later host epoch (P10) takes the place of the earlier one.
+        // The cluster repeats the order when it has readmitted this host; the newer order replaces the earlier one (rule P10).
         entry.start = Some(Box::new(start));
         return;
     }
     execute_stop(core, key, out);
 }
 
-/// The end needs no more reporting: the shim may exit, the output stays.
+/// Marks an epoch as settled: its end is no longer reported and its shim may exit. Its output is kept.
 pub(super) fn settle(core: &mut Core, key: &RunnerKey, out: &mut Out) {
     core.runners.remove(key);
     core.dirty.remove(key);
@@ -177,34 +196,35 @@ pub(super) fn settle(core: &mut Core, key: &RunnerKey, out: &mut Out) {
     out.push(Effect::Reap { key: key.clone() });
 }
 
-/// The cluster has seen it run here, but this host knows nothing of it, as after restoring a backup: it is never started again (P2).
-/// First the host proves that none of its processes is running, then it reports the end like any other.
-fn on_vanished(core: &mut Core, key: RunnerKey, out: &mut Out) {
-    warn!(runner = %key, "it ran here, and its directory is gone");
+/// Handles an epoch that the cluster has seen running here, but of which this host has no record, as after restoring the host from a
+/// backup. The epoch is never started again (rule P2). The agent makes sure that none of its processes is running, and then reports its
+/// end.
+fn on_missing_directory(core: &mut Core, key: RunnerKey, out: &mut Out) {
+    warn!(runner = %key, "the runner ran on this host, but its directory is gone");
     core.settled.insert(key.clone());
     out.push(Effect::Recall { key });
 }
 
-/// A request about an epoch of which this host has no trace.
+/// Handles an order for an epoch of which this host has no record.
 fn on_unknown(
     core: &mut Core,
     key: RunnerKey,
-    want: Want,
+    want: DesiredState,
     start: Option<v1::RunnerStart>,
     may_start: bool,
     intents: &mut Vec<RunnerKey>,
     out: &mut Out,
 ) {
-    if !may_start || key.epoch() <= core.floor {
-        // It was here and its directory is gone, or the set is older than the watermark: do nothing, never start it a second time.
+    if !may_start || key.epoch() <= core.forgotten_up_to {
+        // Either the epoch ran here and its directory was removed, or the set is outdated. Starting it could run it a second time.
         warn!(runner = %key, seen = %core.seen, "a start order for an epoch that this host has already seen is ignored");
         return;
     }
     match (want, start) {
-        (Want::Run, Some(start)) => {
-            let phase = if core.disk_full { Phase::Held } else { Phase::Intending };
-            let mut entry = Entry::new(&key, phase, Some(Box::new(start)));
-            if phase == Phase::Held {
+        (DesiredState::Run, Some(start)) => {
+            let phase = if core.disk_full { Phase::Postponed } else { Phase::RecordingIntent };
+            let mut entry = RunnerEntry::new(&key, phase, Some(Box::new(start)));
+            if phase == Phase::Postponed {
                 entry.report.reason = REASON_DISK_FULL.into();
                 core.dirty.insert(key.clone());
             } else {
@@ -212,10 +232,10 @@ fn on_unknown(
             }
             core.runners.insert(key, entry);
         }
-        (Want::Run, None) => warn!(runner = %key, "an order to run without a start is ignored"),
+        (DesiredState::Run, None) => warn!(runner = %key, "an order to run without a start is ignored"),
         (want, _) => {
-            // Ended before it ever reached this host: recorded once, durably, so that no later set can start it.
-            let mut entry = Entry::new(&key, Phase::Held, None);
+            // The epoch was stopped before its start reached this host. Its end is recorded on disk, so that no later set can start it.
+            let mut entry = RunnerEntry::new(&key, Phase::Postponed, None);
             entry.want = want;
             core.runners.insert(key.clone(), entry);
             execute_stop(core, &key, out);
@@ -223,24 +243,24 @@ fn on_unknown(
     }
 }
 
-/// P14: a full set at `index` removes only epochs that its author can have known; those left by an earlier incarnation are quarantined,
-/// since a restored state may not know them.
-fn remove_absent(core: &mut Core, named: &BTreeSet<RunnerKey>, index: Epoch, out: &mut Out) {
+/// Stops the epochs that a full set at `index` does not list, but only those placed up to `index`: the sender cannot know later ones.
+/// Epochs of an earlier incarnation keep running as orphans, since a restored cluster may not know them (rule P14).
+fn remove_absent(core: &mut Core, listed: &BTreeSet<RunnerKey>, index: Epoch, out: &mut Out) {
     let absent: Vec<RunnerKey> =
-        core.runners.keys().filter(|key| !named.contains(key) && key.epoch() <= index).cloned().collect();
+        core.runners.keys().filter(|key| !listed.contains(key) && key.epoch() <= index).cloned().collect();
     for key in absent {
         let Some(entry) = core.runners.get_mut(&key) else { continue };
-        // An end is reported until it is acknowledged, wanted or not.
-        if matches!(entry.phase, Phase::Ended | Phase::Concluding) {
+        // An end is reported until the cluster acknowledges it, even if the set does not list the epoch.
+        if matches!(entry.phase, Phase::Ended | Phase::EndingUnstarted) {
             continue;
         }
         if key.epoch().incarnation < index.incarnation {
-            quarantine(&key, entry);
+            mark_orphaned(&key, entry);
             continue;
         }
         info!(runner = %key, %index, reason = REASON_NOT_WANTED, "the cluster no longer wants this epoch here");
-        entry.want.raise(Want::Gone);
-        if matches!(entry.phase, Phase::Held | Phase::Intending | Phase::Intended) {
+        entry.want.escalate(DesiredState::Gone);
+        if matches!(entry.phase, Phase::Postponed | Phase::RecordingIntent | Phase::IntentRecorded) {
             core.runners.remove(&key);
             core.dirty.remove(&key);
             out.push(Effect::Discard { key });
@@ -251,19 +271,19 @@ fn remove_absent(core: &mut Core, named: &BTreeSet<RunnerKey>, index: Epoch, out
     halt::finish_when_done(core, out);
 }
 
-fn quarantine(key: &RunnerKey, entry: &mut Entry) {
+fn mark_orphaned(key: &RunnerKey, entry: &mut RunnerEntry) {
     if !entry.orphaned {
         warn!(runner = %key, "unknown to the cluster: quarantined as orphaned, it keeps running");
     }
     entry.orphaned = true;
 }
 
-/// Retries every held start.
-pub(super) fn retry_held(core: &mut Core, out: &mut Out) {
+/// Retries every postponed start.
+pub(super) fn retry_postponed(core: &mut Core, out: &mut Out) {
     let mut keys = Vec::new();
     for (key, entry) in &mut core.runners {
-        if entry.phase == Phase::Held && entry.start.is_some() {
-            entry.phase = Phase::Intending;
+        if entry.phase == Phase::Postponed && entry.start.is_some() {
+            entry.phase = Phase::RecordingIntent;
             entry.report.reason.clear();
             keys.push(key.clone());
         }
@@ -273,30 +293,32 @@ pub(super) fn retry_held(core: &mut Core, out: &mut Out) {
     }
 }
 
-/// Starts waiting runners while start slots are free; one that cannot be armed keeps waiting (P10).
+/// Starts waiting runners, at most [`STARTS_MAX`] at a time. A runner keeps waiting while the host's lease leaves too little time to
+/// start it (rule P10).
 pub(super) fn start_waiting(core: &mut Core, out: &mut Out) {
     if core.lease.granted.is_none() {
         return;
     }
-    let mut unarmed = VecDeque::new();
+    let mut without_lease = VecDeque::new();
     while core.starting < STARTS_MAX {
         let Some(key) = core.waiting.pop_front() else { break };
-        let waits = |entry: &&Entry| entry.phase == Phase::Intended && entry.want == Want::Run;
-        let Some(entry) = core.runners.get(&key).filter(waits) else { continue };
+        let is_waiting =
+            |entry: &&RunnerEntry| entry.phase == Phase::IntentRecorded && entry.want == DesiredState::Run;
+        let Some(entry) = core.runners.get(&key).filter(is_waiting) else { continue };
         let Some(start) = entry.start.clone() else { continue };
-        let Some(deadline) = to_arm(core, &start) else {
-            unarmed.push_back(key);
+        let Some(deadline) = start_deadline(core, &start) else {
+            without_lease.push_back(key);
             continue;
         };
         core.starting += 1;
         if let Some(entry) = core.runners.get_mut(&key) {
             entry.phase = Phase::Starting;
-            entry.lease.armed(deadline);
+            entry.lease.record_start(deadline);
         }
         out.push(Effect::Spawn { key, start, deadline });
     }
-    unarmed.append(&mut core.waiting);
-    core.waiting = unarmed;
+    without_lease.append(&mut core.waiting);
+    core.waiting = without_lease;
 }
 
 #[cfg(test)]
@@ -307,9 +329,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn p02_what_ran_before_the_directory_was_restored_is_not_started_again() {
-        let blank = key(1, Epoch::new(1, 3));
-        let inventory = Inventory { intended: vec![blank.clone()], ..Inventory::default() };
+    fn p02_a_runner_that_ran_before_the_data_directory_was_restored_is_not_started_again() {
+        let unexecuted = key(1, Epoch::new(1, 3));
+        let inventory = Inventory { intended: vec![unexecuted.clone()], ..Inventory::default() };
         let (mut core, mut out) = (Core::new(identity(), inventory), Out::new());
         let order = |index, ran| v1::DesiredRunner {
             runner: key(1, Epoch::new(1, index)).runner().into(),
@@ -324,34 +346,37 @@ mod tests {
         on_desired(&mut core, v1::Desired { index, runners, full: true, ..Default::default() }, &mut out);
         let (ran, new) = (key(1, Epoch::new(1, 4)), key(1, Epoch::new(1, 5)));
         assert!(out.contains(&Effect::Recall { key: ran.clone() }), "{out:?}");
-        assert!(out.contains(&Effect::Recall { key: blank }), "the order alone was in the backup: {out:?}");
-        let intends =
+        assert!(
+            out.contains(&Effect::Recall { key: unexecuted }),
+            "the order alone was in the backup: {out:?}"
+        );
+        let records_intent =
             |effect: &Effect| matches!(effect, Effect::Intend { keys, .. } if *keys == [new.clone()]);
-        assert!(out.iter().any(intends), "{out:?}");
+        assert!(out.iter().any(records_intent), "{out:?}");
         let lost = v1::Observation { rev: 1000, ..super::super::blank_report(&ran, v1::RunnerState::Failed) };
         on_runner(&mut core, &ran, RunnerEvent::Recalled(lost), &mut out);
         assert_eq!(core.report(&ran).map(v1::Observation::state), Some(v1::RunnerState::Failed));
     }
 
     #[test]
-    fn p30_an_order_from_before_a_recovery_that_was_not_carried_out_ends() {
-        let ordered = key(1, Epoch::new(1, 3));
-        let inventory = Inventory { intended: vec![ordered.clone()], ..Inventory::default() };
+    fn p30_an_unexecuted_start_from_before_a_recovery_fails() {
+        let requested = key(1, Epoch::new(1, 3));
+        let inventory = Inventory { intended: vec![requested.clone()], ..Inventory::default() };
         let (mut core, mut out) = (Core::new(identity(), inventory), Out::new());
         let runners = vec![v1::DesiredRunner {
-            runner: ordered.runner().into(),
-            epoch: Some(ordered.epoch().into()),
+            runner: requested.runner().into(),
+            epoch: Some(requested.epoch().into()),
             want: v1::Want::Run.into(),
             start: Some(v1::RunnerStart::default()),
             ..Default::default()
         }];
         let index = Some(Epoch::new(2, 2).into());
         on_desired(&mut core, v1::Desired { index, runners, full: true, ..Default::default() }, &mut out);
-        assert!(matches!(&out[0], Effect::Conclude { key, .. } if *key == ordered), "{out:?}");
+        assert!(matches!(&out[0], Effect::Conclude { key, .. } if *key == requested), "{out:?}");
     }
 
     #[test]
-    fn p10_a_start_that_the_agent_died_in_is_made_again_when_nothing_came_of_it() {
+    fn p10_a_start_interrupted_by_an_agent_crash_is_retried_if_no_shim_was_spawned() {
         let at = Epoch::new(1, 5);
         let key = key(1, at);
         let inventory = Inventory { seen: at, unclear: vec![key.clone()], ..Inventory::default() };
@@ -368,7 +393,7 @@ mod tests {
         on_desired(&mut core, desired, &mut out);
         on_runner(&mut core, &key, RunnerEvent::StartDeferred { cause: "no trace".into() }, &mut out);
         out.clear();
-        retry_held(&mut core, &mut out);
+        retry_postponed(&mut core, &mut out);
         assert!(matches!(&out[..], [Effect::Intend { keys, .. }] if *keys == [key]), "{out:?}");
     }
 }

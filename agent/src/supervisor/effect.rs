@@ -1,4 +1,9 @@
-//! The effects that the core asks of the shell, and the events that the shell reports to the core.
+//! The effects that the core asks the shell to execute, and the events that the shell reports back. The *core* makes the agent's
+//! decisions without I/O, and the *shell* does the I/O for it.
+//!
+//! A *shim* is the process that owns one runner's terminal and outlives the agent. An *epoch* is one start of a runner. A *start
+//! intent* is the runner's directory, which the agent creates before it spawns the shim. The *link* is the agent's connection to a
+//! node.
 
 use stratavore_proto::v1;
 
@@ -8,68 +13,82 @@ use crate::epoch::{Epoch, RunnerKey};
 /// One command to the shell. The effects of one call are executed in order; results come back as inputs.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Effect {
-    /// Send on the current link; dropped without one (periodic messages only).
+    /// Send a message on the current link. Without a link the message is dropped, so only periodic messages are sent this way.
     Send(Box<v1::agent_message::Message>),
-    /// Make an empty directory for each key, then make `seen` durable, then answer
-    /// [`RunnerEvent::Intended`] or [`RunnerEvent::IntentFailed`] for each.
+    /// Create an empty directory for each key, then sync the Raft index `seen` to disk. Answered for each key by
+    /// [`RunnerEvent::IntentRecorded`] or [`RunnerEvent::IntentFailed`].
+    // RENAME: RecordIntents
     Intend { keys: Vec<RunnerKey>, seen: Epoch },
-    /// Start the shim; answered by [`RunnerEvent::Observed`], [`RunnerEvent::Concluded`] or
-    /// [`RunnerEvent::StartDeferred`].
+    /// Start the shim. Answered by [`RunnerEvent::Observed`], [`RunnerEvent::EndedUnstarted`] or [`RunnerEvent::StartDeferred`].
     Spawn { key: RunnerKey, start: Box<v1::RunnerStart>, deadline: Deadline },
-    /// Send the shim its deadline (P5, P11); the newest wins, and only `lower` may make it earlier (P13). Answered by
-    /// [`RunnerEvent::Leased`].
+    /// Send the shim the time at which it must have killed its runner (rules P5, P11 in docs/protocol.md). The shim accepts an earlier
+    /// time than it has only with `lower` (rule P13). Answered by [`RunnerEvent::LeaseReported`].
+    // RENAME: SetDeadline
     Lease { key: RunnerKey, deadline: Deadline, lower: bool },
-    /// Run the stop sequence. Idempotent; `force` goes straight to KILL.
+    /// Stop the runner with SIGINT, SIGTERM and SIGKILL in turn; `force` goes straight to SIGKILL. Idempotent.
     Stop { key: RunnerKey, force: bool, reason: String },
-    /// Record durably that this epoch ends without ever having started; answered by [`RunnerEvent::Concluded`].
+    /// Record on disk that this epoch ends without ever having started. Answered by [`RunnerEvent::EndedUnstarted`].
+    // RENAME: EndUnstarted
     Conclude { key: RunnerKey, state: v1::RunnerState, reason: String },
-    /// The end is acknowledged: dismiss the shim and mark the directory; output stays readable.
+    /// The cluster has acknowledged the runner's end: let the shim exit, and mark the directory as acknowledged. The output stays
+    /// readable.
+    // RENAME: DismissShim
     Reap { key: RunnerKey },
-    /// Remove an intent that is no longer wanted.
+    /// Remove the start intent of a runner that is no longer wanted.
+    // RENAME: DiscardIntent
     Discard { key: RunnerKey },
-    /// The cluster names an epoch whose end it had acknowledged: read its record again and answer
-    /// [`RunnerEvent::Recalled`].
+    /// The cluster asks about an epoch that is no longer in memory: read its exit record from disk. Answered by
+    /// [`RunnerEvent::ExitReread`].
+    // RENAME: RereadExit
     Recall { key: RunnerKey },
     /// Sample the host and send a load report.
     ReportLoad,
-    /// Try another node, keep this link until that one has answered (P17).
+    /// Connect to another node, and keep the current link until that node has answered (rule P17).
+    // RENAME: Failover
     Move(Move),
-    /// Nothing is left to supervise after [`super::on_halt`].
+    /// Exit the agent: [`super::on_halt`] was called, and every runner has ended.
+    // RENAME: Exit
     Finish(Finish),
 }
 
-/// Why another link is wanted.
+/// A request to connect to another node.
 #[derive(Debug, Clone, PartialEq, Eq)]
+// RENAME: FailoverRequest
 pub struct Move {
     pub reason: String,
     pub kind: MoveKind,
 }
 
-/// What happens to the current link meanwhile (P17). In every case it is read and used until another is established.
+/// Why the agent looks for another node. In every case it uses the current link until another is established (rule P17).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+// RENAME: FailoverCause
 pub enum MoveKind {
-    /// Renewals are unanswered. The current link stays if it answers before another node is sent a hello. A new connection to the same
-    /// node may help, too: it may have been restarted, which QUIC notices late.
+    /// The node does not answer lease renewals. The failover is cancelled if it answers before the agent has introduced itself on a new
+    /// connection. The same node is dialled too: it may have been restarted, which QUIC notices late.
+    // RENAME: Unresponsive
     Silent,
-    /// The node has no leader: moves only when another node has answered a renewal.
+    /// The node has no leader and advises the agent to leave. The agent switches only when another node has answered a lease renewal.
+    // RENAME: NoLeader
     Advised,
     /// The node is about to close the link.
+    // RENAME: NodeStopping
     Leaving,
 }
 
 /// Why the agent ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+// RENAME: HaltCause
 pub enum Finish {
-    /// `stop --runners`: every runner was stopped on this host's own order.
+    /// Someone ran `stratavore-agent stop --runners` on this host.
     HostStopped,
     /// The machine is shutting down: runners that may run elsewhere continue there.
     HostShutdown,
-    /// The cluster removed this host (P18).
+    /// The cluster removed this host (rule P18).
     Removed,
 }
 
 impl Finish {
-    /// The reason recorded for each runner that this ends.
+    /// The stop reason that is recorded for each runner.
     #[must_use]
     pub const fn reason(self) -> &'static str {
         match self {
@@ -83,20 +102,24 @@ impl Finish {
 /// What the shell learnt about one runner.
 #[derive(Debug, Clone, PartialEq)]
 pub enum RunnerEvent {
-    /// The directory exists and the state index that ordered it is durable.
+    /// The runner's directory exists, and the Raft index of its start request is on disk.
+    // RENAME: IntentRecorded
     Intended,
     /// The directory could not be made; nothing was started.
     IntentFailed { cause: String },
-    /// The state reported by the shim, or by its record.
+    /// The runner's state, from its shim or its exit record.
     Observed(v1::Observation),
     /// The connection to a running shim was lost and re-established.
     Readopted(v1::Observation),
-    /// What deadline the shim holds; `None` when it did not say.
+    /// The shim's current deadline; `None` when the shim did not answer.
+    // RENAME: LeaseReported
     Leased(Option<ShimLease>),
     /// The end of an epoch that never started is on disk.
+    // RENAME: EndedUnstarted
     Concluded(v1::Observation),
-    /// The shim could not be started for want of a resource (disk, processes); nothing runs, try again later.
+    /// The shim could not be started for lack of a resource (disk, processes). Nothing runs, and the core tries again later.
     StartDeferred { cause: String },
-    /// The record of an acknowledged end, read again.
+    /// The exit record that [`Effect::RereadExit`] asked for.
+    // RENAME: ExitReread
     Recalled(v1::Observation),
 }

@@ -1,49 +1,56 @@
-//! One runner on this host: its phase, its desired state, and its last observation.
+//! What the supervisor keeps in memory about one epoch (one start of a runner): its phase, its desired state and its latest report.
+//!
+//! A *shim* is the process that owns one runner's terminal and outlives the agent. A *start intent* is the runner's directory, which
+//! the agent creates before it spawns the shim.
 
 use stratavore_proto::v1;
 
-use super::deadline::{RunnerLease, Terms, note_running};
+use super::deadline::{RunnerLease, Terms, record_first_running};
 use crate::epoch::RunnerKey;
 
-/// The phase of one epoch on this host. It only moves forward, except from Held back to Intending.
+/// The phase of one epoch on this host. It only moves forward, except that a start that fails returns to `Postponed`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Phase {
-    /// Cannot be started now (disk); tried again.
-    Held,
-    /// Its directory is being made.
-    Intending,
-    /// Its directory exists; waits for an order or for its turn.
-    Intended,
-    /// Its shim is being started.
+    /// The runner cannot be started now, for example on a full disk; the start is retried.
+    Postponed,
+    /// The start intent is being written to disk.
+    RecordingIntent,
+    /// The start intent is on disk. The runner waits for its start request, for a lease, or for other starts to finish.
+    IntentRecorded,
+    /// The shim is being started.
     Starting,
-    /// Its shim answers.
+    /// The shim is running.
     Live,
-    /// It never started and never will; the record of that is being written.
-    Concluding,
-    /// Its end is on disk, not yet acknowledged.
+    /// The runner never started and never will; its exit record is being written.
+    EndingUnstarted,
+    /// The exit record is on disk, and the cluster has not acknowledged it yet.
     Ended,
 }
 
-/// The desired state of one epoch. Monotonic: it never goes back within an epoch (P15).
+/// The desired state of one epoch. Monotonic: it never goes back within an epoch (rule P15 in docs/protocol.md).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Want {
+pub(crate) enum DesiredState {
     Run,
-    Stop { force: bool, reason: String },
+    Stop {
+        force: bool,
+        reason: String,
+    },
+    /// The cluster no longer has this epoch on this host; the runner is stopped.
     Gone,
 }
 
-impl Want {
-    /// Combines two desired states into the stronger one; the first reason is kept.
-    pub(crate) fn raise(&mut self, other: Self) {
+impl DesiredState {
+    /// Keeps the later of two desired states in the order `Run`, `Stop`, `Gone`. Of two stops, the first reason is kept.
+    pub(crate) fn escalate(&mut self, other: Self) {
         match (&mut *self, other) {
             (Self::Gone, _) | (_, Self::Run) => {}
             (_, Self::Gone) => *self = Self::Gone,
-            (Self::Stop { force, .. }, Self::Stop { force: more, .. }) => *force |= more,
+            (Self::Stop { force, .. }, Self::Stop { force: other_force, .. }) => *force |= other_force,
             (Self::Run, stop) => *self = stop,
         }
     }
 
-    /// Whether and how it shall be stopped.
+    /// `(force, reason)` if the runner must be stopped.
     pub(crate) fn stop(&self) -> Option<(bool, &str)> {
         match self {
             Self::Run => None,
@@ -57,33 +64,33 @@ impl Want {
 pub(crate) const REASON_NOT_WANTED: &str = "not_wanted";
 
 #[derive(Debug, Clone)]
-pub(crate) struct Entry {
+pub(crate) struct RunnerEntry {
     pub(crate) phase: Phase,
-    pub(crate) want: Want,
-    /// How to start it; absent for an intent found on disk until the order comes again.
+    pub(crate) want: DesiredState,
+    /// The start request. `None` for an intent that was found on disk, until the cluster sends the request again.
     pub(crate) start: Option<Box<v1::RunnerStart>>,
-    /// Latest known; `rev` only grows.
+    /// The latest report. Its revision number, `rev`, only grows.
     pub(crate) report: v1::Observation,
-    /// The stop that was last passed on: `Some(force)`.
+    /// The `force` flag of the last stop request that was sent to the shim, if any.
     pub(crate) stop_sent: Option<bool>,
-    /// Starts that failed for lack of a resource.
+    /// The number of start attempts that failed for lack of a resource.
     pub(crate) attempts: u32,
-    /// Listed by no desired set although the cluster should know it (P14).
+    /// The cluster was restored from a backup and does not know this runner, which keeps running (rule P14).
     pub(crate) orphaned: bool,
     /// Highest revision that the cluster has acknowledged.
     pub(super) acked_rev: u64,
     pub(super) lease: RunnerLease,
 }
 
-impl Entry {
+impl RunnerEntry {
     /// A fresh entry in `phase`, reported as starting with rev 0.
     pub(crate) fn new(key: &RunnerKey, phase: Phase, start: Option<Box<v1::RunnerStart>>) -> Self {
         let report = blank_report(key, v1::RunnerState::Starting);
         let lease =
-            start.as_deref().map(|start| RunnerLease::ordered(Terms::of_start(start))).unwrap_or_default();
+            start.as_deref().map(|start| RunnerLease::requested(Terms::of_start(start))).unwrap_or_default();
         Self {
             phase,
-            want: Want::Run,
+            want: DesiredState::Run,
             start,
             report,
             stop_sent: None,
@@ -94,12 +101,12 @@ impl Entry {
         }
     }
 
-    /// An entry built from the observation of the shim or its record.
+    /// An entry for a report that came from the shim or from its exit record.
     pub(crate) fn observed(report: v1::Observation) -> Self {
         let phase = if is_final(&report) { Phase::Ended } else { Phase::Live };
         let mut entry = Self {
             phase,
-            want: Want::Run,
+            want: DesiredState::Run,
             start: None,
             report,
             stop_sent: None,
@@ -108,11 +115,11 @@ impl Entry {
             acked_rev: 0,
             lease: RunnerLease::default(),
         };
-        note_running(&mut entry);
+        record_first_running(&mut entry);
         entry
     }
 
-    /// True while a shim of it may run.
+    /// Whether the shim may be running.
     pub(crate) fn may_run(&self) -> bool {
         matches!(self.phase, Phase::Starting | Phase::Live)
     }
@@ -123,7 +130,7 @@ pub(crate) fn is_final(report: &v1::Observation) -> bool {
     matches!(report.state(), v1::RunnerState::Terminated | v1::RunnerState::Failed)
 }
 
-/// A report about `key` without shim behind it.
+/// A report with nothing but `key` and `state`, for a runner that has no shim.
 #[must_use]
 pub fn blank_report(key: &RunnerKey, state: v1::RunnerState) -> v1::Observation {
     v1::Observation {
@@ -139,16 +146,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wishes_only_grow_stronger_and_keep_the_first_reason() {
-        let stop = |force, reason: &str| Want::Stop { force, reason: reason.into() };
-        let mut want = Want::Run;
-        want.raise(stop(false, "first"));
-        want.raise(Want::Run);
-        want.raise(stop(true, "second"));
-        want.raise(stop(false, "third"));
+    fn the_desired_state_only_escalates_and_keeps_the_first_reason() {
+        let stop = |force, reason: &str| DesiredState::Stop { force, reason: reason.into() };
+        let mut want = DesiredState::Run;
+        want.escalate(stop(false, "first"));
+        want.escalate(DesiredState::Run);
+        want.escalate(stop(true, "second"));
+        want.escalate(stop(false, "third"));
         assert_eq!(want, stop(true, "first"));
-        want.raise(Want::Gone);
-        want.raise(stop(true, "late"));
-        assert_eq!(want, Want::Gone);
+        want.escalate(DesiredState::Gone);
+        want.escalate(stop(true, "late"));
+        assert_eq!(want, DesiredState::Gone);
     }
 }

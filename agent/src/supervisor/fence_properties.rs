@@ -1,31 +1,35 @@
-//! P3 and P17 as far as the core decides them: the end of a host epoch, and two links at once.
+//! Tests of how the supervisor handles a fence (rule P3 in docs/protocol.md) and a failover to another node (rule P17).
+//!
+//! A *fence* is the leader's declaration, after a long silence of this host, that certain runners are dead; the fence *covers* those
+//! runners. It ends the *host epoch*, the period for which the host's lease could be renewed. A *link* is a connection to a node, and a
+//! *hello* is the agent's first message on it. `World` simulates the host and the cluster.
 
 use stratavore_proto::v1;
-use stratavore_proto::v1::node_message::Message as Down;
+use stratavore_proto::v1::node_message::Message as FromNode;
 
 use super::world::World;
 use super::{Effect, MoveKind};
 use crate::epoch::RunnerKey;
 
-fn running(count: usize) -> (World, Vec<RunnerKey>) {
+fn world_with_runners(count: usize) -> (World, Vec<RunnerKey>) {
     let mut world = World::new();
     world.connect();
     let keys: Vec<_> = (0..count).map(|_| world.launch()).collect();
     let desired = world.desired(false);
-    world.deliver(Down::Desired(desired));
+    world.deliver(FromNode::Desired(desired));
     while world.step() {}
     assert_eq!(world.live().len(), count);
     (world, keys)
 }
 
 #[test]
-fn p3_what_a_fence_covers_is_killed_and_the_rest_carries_over() {
-    let (mut world, keys) = running(2);
+fn p3_a_fence_kills_the_runners_it_covers_and_the_others_keep_running() {
+    let (mut world, keys) = world_with_runners(2);
     let covered = v1::RunnerEpoch { runner: keys[0].runner().into(), epoch: Some(keys[0].epoch().into()) };
     let refused = v1::Refused { code: "fenced".into(), covered: vec![covered], ..Default::default() };
-    world.deliver(Down::Refused(refused));
+    world.deliver(FromNode::Refused(refused));
     let force = world.effects.iter().any(|effect| matches!(effect, Effect::Stop { force: true, .. }));
-    assert!(force, "nothing is left to be asked politely");
+    assert!(force, "a fenced runner is killed without a grace period");
     while world.step() {}
     assert_eq!(world.live().into_iter().collect::<Vec<_>>(), keys[1..]);
     assert!(world.core.renewal(world.now_ns).is_none(), "an ended host epoch is not renewed");
@@ -42,38 +46,40 @@ fn p3_a_start_that_a_fence_covers_never_happens() {
     world.connect();
     let key = world.launch();
     let desired = world.desired(false);
-    world.deliver(Down::Desired(desired));
+    world.deliver(FromNode::Desired(desired));
     let covered = v1::RunnerEpoch { runner: key.runner().into(), epoch: Some(key.epoch().into()) };
     let refused = v1::Refused { code: "fenced".into(), covered: vec![covered], ..Default::default() };
-    world.deliver(Down::Refused(refused));
+    world.deliver(FromNode::Refused(refused));
     while world.step() {}
     assert!(world.executed.is_empty() && world.live().is_empty());
 }
 
 #[test]
-fn p17_a_node_without_a_leader_gives_advice_and_one_that_stops_does_not() {
+fn p17_the_code_of_a_go_away_message_decides_the_failover_cause() {
     for (code, kind) in [("no_leader", MoveKind::Advised), ("stopping", MoveKind::Leaving)] {
-        let (mut world, _) = running(0);
-        world.deliver(Down::GoAway(v1::GoAway { code: code.into(), ..Default::default() }));
-        let asked =
-            world.effects.iter().any(|effect| matches!(effect, Effect::Move(wish) if wish.kind == kind));
-        assert!(asked, "{code}");
+        let (mut world, _) = world_with_runners(0);
+        world.deliver(FromNode::GoAway(v1::GoAway { code: code.into(), ..Default::default() }));
+        let requested = world
+            .effects
+            .iter()
+            .any(|effect| matches!(effect, Effect::Move(request) if request.kind == kind));
+        assert!(requested, "{code}");
     }
 }
 
 #[test]
-fn p17_a_link_that_was_replaced_asks_for_no_further_move() {
-    let (mut world, _) = running(0);
-    world.deliver(Down::GoAway(v1::GoAway { code: "replaced".into(), ..Default::default() }));
+fn p17_a_replaced_link_causes_no_further_failover() {
+    let (mut world, _) = world_with_runners(0);
+    world.deliver(FromNode::GoAway(v1::GoAway { code: "replaced".into(), ..Default::default() }));
     assert!(!world.effects.iter().any(|effect| matches!(effect, Effect::Move(_))), "{:?}", world.effects);
 }
 
 #[test]
-fn p17_a_second_link_takes_nothing_away_from_the_one_that_may_stay() {
-    let (mut world, keys) = running(1);
+fn p17_a_hello_on_a_second_link_keeps_the_reports_queued_for_the_first() {
+    let (mut world, keys) = world_with_runners(1);
     while world.core.take_observed().is_some() {}
     world.exit(&keys[0], "exited");
-    // A hello goes out on another link, which comes to nothing.
+    // The agent sends a hello on a second link, which is never established.
     drop(world.core.hello(7));
     let observed = world.core.take_observed().expect("the present link still reports it");
     assert_eq!(observed.runners[0].reason, "exited");

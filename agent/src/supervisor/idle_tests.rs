@@ -1,18 +1,22 @@
-//! Tests: what a host without runners sends, and how it starts its first one.
+//! Tests of an idle host, one without runners: how often it sends messages, and how it starts its first runner.
+//!
+//! The agent renews the host's lease periodically, and the leader answers each renewal with a *grant*. A grant may allow an idle host
+//! to pause its renewals for `idle_renew_ms`. A runner is started with a *deadline*, at which it is killed unless further grants
+//! arrive.
 
 use stratavore_proto::v1;
-use stratavore_proto::v1::agent_message::Message as Up;
-use stratavore_proto::v1::node_message::Message as Down;
+use stratavore_proto::v1::agent_message::Message as ToNode;
+use stratavore_proto::v1::node_message::Message as FromNode;
 
-use super::lease_field::MS;
+use super::lease_harness::MS;
 use super::world::{identity, key};
 use super::{Core, Effect, Inventory, LinkEvent, Out, RunnerEvent, on_link, on_message, on_runner, on_tick};
 use crate::epoch::Epoch;
 
 const IDLE_MS: u32 = 10_000;
 
-/// A host with the default numbers whose first renewal, at 0, was granted with `idle_renew_ms`.
-fn granted(idle_renew_ms: u32) -> Core {
+/// A supervisor with the default lease (15 s) and renewal period (2 s), whose first renewal was granted at time 0 with `idle_renew_ms`.
+fn granted_core(idle_renew_ms: u32) -> Core {
     let mut core = Core::new(identity(), Inventory::default());
     let welcome = v1::Welcome { host_epoch: Some(Epoch::new(1, 2).into()), ..Default::default() };
     on_link(&mut core, LinkEvent::Up(Box::new(welcome)), 0, &mut Out::new());
@@ -30,7 +34,7 @@ fn tick(core: &mut Core, ms: u64) -> Out {
 fn renewal(out: &Out) -> Option<v1::Renewal> {
     out.iter().find_map(|effect| match effect {
         Effect::Send(message) => match &**message {
-            Up::Renewal(renewal) => Some(renewal.clone()),
+            ToNode::Renewal(renewal) => Some(renewal.clone()),
             _ => None,
         },
         _ => None,
@@ -40,12 +44,12 @@ fn renewal(out: &Out) -> Option<v1::Renewal> {
 fn grant(core: &mut Core, renewal: Option<v1::Renewal>, idle_renew_ms: u32, ms: u64) -> Out {
     let mut out = Out::new();
     let grant = v1::Grant { renewal, idle_renew_ms, ..Default::default() };
-    on_message(core, Down::Grant(grant), ms * MS, &mut out);
+    on_message(core, FromNode::Grant(grant), ms * MS, &mut out);
     out
 }
 
-/// An order arrives, and its directory is made.
-fn order(core: &mut Core, ms: u64) -> Out {
+/// Delivers a start request at time `ms`, and reports that the runner's directory was created.
+fn request_start(core: &mut Core, ms: u64) -> Out {
     let (key, mut out) = (key(1, Epoch::new(1, 5)), Out::new());
     let runners = vec![v1::DesiredRunner {
         runner: key.runner().into(),
@@ -55,57 +59,61 @@ fn order(core: &mut Core, ms: u64) -> Out {
         ..Default::default()
     }];
     let desired = v1::Desired { index: Some(key.epoch().into()), runners, ..Default::default() };
-    on_message(core, Down::Desired(desired), ms * MS, &mut out);
+    on_message(core, FromNode::Desired(desired), ms * MS, &mut out);
     on_runner(core, &key, RunnerEvent::Intended, &mut out);
     out
 }
 
 /// The deadline of the started runner, in ms.
-fn started(out: &Out) -> Option<u64> {
+fn spawn_deadline_ms(out: &Out) -> Option<u64> {
     out.iter().find_map(|effect| match effect {
         Effect::Spawn { deadline, .. } => Some(deadline.ns() / MS),
         _ => None,
     })
 }
 
-/// When something is sent within a minute, if each renewal is granted at once.
-fn speaks_at(idle_renew_ms: u32) -> Vec<u64> {
-    let mut core = granted(idle_renew_ms);
-    let speaks = |ms: &u64| {
+/// The times, in ms, at which the host sends anything during one minute, if each renewal is granted at once.
+fn send_times(idle_renew_ms: u32) -> Vec<u64> {
+    let mut core = granted_core(idle_renew_ms);
+    let sends = |ms: &u64| {
         let out = tick(&mut core, *ms);
         grant(&mut core, renewal(&out), idle_renew_ms, *ms);
         !out.is_empty()
     };
-    (500..=60_000).step_by(500).filter(speaks).collect()
+    (500..=60_000).step_by(500).filter(sends).collect()
 }
 
 #[test]
-fn p5_an_idle_host_speaks_only_as_often_as_its_grant_asks() {
-    assert_eq!(speaks_at(IDLE_MS), [10_000, 20_000, 30_000, 40_000, 50_000, 60_000]);
-    assert_eq!(speaks_at(0).len(), 30, "a node of the first release allows no pause");
+fn p5_an_idle_host_renews_only_as_often_as_its_grant_asks() {
+    assert_eq!(send_times(IDLE_MS), [10_000, 20_000, 30_000, 40_000, 50_000, 60_000]);
+    assert_eq!(send_times(0).len(), 30, "a node of the first release allows no pause");
 }
 
 #[test]
-fn p17_an_idle_host_that_gets_no_answer_moves_within_its_lease() {
-    let mut core = granted(IDLE_MS);
-    let moves = |ms: &u64| tick(&mut core, *ms).iter().any(|effect| matches!(effect, Effect::Move(_)));
-    assert_eq!((500..60_000).step_by(500).find(moves), Some(14_000));
+fn p17_an_idle_host_that_gets_no_answer_fails_over_within_its_lease() {
+    let mut core = granted_core(IDLE_MS);
+    let fails_over = |ms: &u64| tick(&mut core, *ms).iter().any(|effect| matches!(effect, Effect::Move(_)));
+    assert_eq!((500..60_000).step_by(500).find(fails_over), Some(14_000));
 }
 
 #[test]
 fn p10_an_idle_host_starts_at_once_under_the_lease_that_it_has_and_renews() {
-    let mut core = granted(IDLE_MS);
-    assert_eq!(started(&order(&mut core, 7_000)), Some(14_850));
+    let mut core = granted_core(IDLE_MS);
+    assert_eq!(spawn_deadline_ms(&request_start(&mut core, 7_000)), Some(14_850));
     assert!(core.next_tick_ns() <= 7_000 * MS);
     let next = renewal(&tick(&mut core, 7_000));
     grant(&mut core, next, IDLE_MS, 7_000);
-    assert_eq!(core.next_tick_ns(), 9_000 * MS, "a leader that had not seen the runner makes no pause");
+    assert_eq!(
+        core.next_tick_ns(),
+        9_000 * MS,
+        "a host with a runner does not pause, even if the grant allows it"
+    );
 }
 
 #[test]
 fn p10_with_little_of_its_lease_left_an_idle_host_renews_first() {
-    let mut core = granted(IDLE_MS);
-    assert_eq!(started(&order(&mut core, 9_000)), None);
+    let mut core = granted_core(IDLE_MS);
+    assert_eq!(spawn_deadline_ms(&request_start(&mut core, 9_000)), None);
     let next = renewal(&tick(&mut core, 9_000));
-    assert_eq!(started(&grant(&mut core, next, 0, 9_050)), Some(23_850));
+    assert_eq!(spawn_deadline_ms(&grant(&mut core, next, 0, 9_050)), Some(23_850));
 }

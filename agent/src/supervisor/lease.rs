@@ -1,9 +1,15 @@
-//! Renewals and grants (P5, P13), and the other periodic messages of a link.
+//! Renews the host's lease, accepts the leader's answers, and schedules the other periodic messages on the *link*, the connection to a
+//! node (rules P5, P13 in docs/protocol.md).
 //!
-//! A grant is valid when it echoes a renewal that this process sent, on any link, under the current host epoch and boot. `deadline`
-//! derives the runners' deadlines from it.
+//! The leader's answer to a renewal is a *grant*. A grant is valid if it echoes a renewal that this process sent, on any link, under
+//! the current boot id and *host epoch* (the period from the host's admission until the leader declares its runners dead). The
+//! `deadline` module derives from it the time at which each runner must be dead.
 //!
-//! A host without runners sends nothing for as long as its last grant allows. The first start request ends that pause immediately.
+//! A grant may *extend* deadlines: by a fixed time during cluster maintenance, or without limit for a cluster's only host. A *bounding
+//! grant* ends such an extension. It carries a phase number, which the agent echoes in its renewals once all runners have normal
+//! deadlines again.
+//!
+//! An *idle* host, one without runners, sends nothing for as long as its last grant allows. The first start request ends that pause.
 
 use std::collections::VecDeque;
 
@@ -19,21 +25,22 @@ use crate::epoch::Epoch;
 
 const NS_PER_MS: u64 = 1_000_000;
 
-/// Periods used when a gateway names none, and the shortest accepted, in ms.
+/// The periods that apply when the node names none, and the shortest period accepted, in ms.
 const RENEW_DEFAULT_MS: u64 = 2_000;
 const LEASE_DEFAULT_MS: u64 = 15_000;
 const LOAD_DEFAULT_MS: u64 = 10_000;
 const RESYNC_DEFAULT_MS: u64 = 30_000;
 const PERIOD_MIN_MS: u64 = 50;
 
-/// Renewals whose grant may still come; older ones are forgotten. More than fit one lease at the defaults.
+/// How many unanswered renewals are remembered; a grant for an older one is ignored. At the default periods these span more than one
+/// lease.
 const PENDING_MAX: usize = 16;
 
-/// P17: unanswered renewals after which another node is tried, and again after each doubling.
+/// Another node is tried after this many unanswered renewals, and again each time that number doubles (rule P17).
 const UNANSWERED_MAX: u32 = 2;
 
-/// The pause of an idle host counts from the arrival of its grant, if that took no longer than this, in ns. Grants leave in
-/// rounds, so the next renewals arrive together, and a node wakes once for many of them.
+/// An idle host counts its pause from the arrival of the grant, but from no later than this many ns after the renewal. The leader sends
+/// grants in batches, so the hosts' next renewals then arrive together, and a node wakes once for many of them.
 const ROUND_TRIP_MAX_NS: u64 = 250 * NS_PER_MS;
 
 /// The agent's view of its lease, and when the current link's periodic messages are due.
@@ -41,20 +48,21 @@ const ROUND_TRIP_MAX_NS: u64 = 250 * NS_PER_MS;
 pub(super) struct Lease {
     pub(super) host_epoch: Option<Epoch>,
     pub(super) last_rtt_us: u64,
-    /// Newest grant of the host epoch (P10).
+    /// The newest grant of the current host epoch. No runner starts without one (rule P10).
     pub(super) granted: Option<Granted>,
-    /// CLOCK_BOOTTIME of the last input that carried it.
+    /// The current time in ns of CLOCK_BOOTTIME, as of the last input that included a time.
     pub(super) now_ns: u64,
     lease_ns: u64,
-    /// When the last bounding grant of the host epoch arrived (P13), and its phase.
+    /// The arrival time in ns and the phase number of the last bounding grant in this host epoch.
     bounding: Option<(u64, u64)>,
-    /// An unbounded or widened grant has been accepted since.
-    wide: bool,
-    /// The newest grant let this host pause, so it may be much older than a period.
+    /// Whether a grant that extends deadlines has been accepted since the last bounding grant.
+    extended: bool,
+    /// Whether the newest grant let this host pause, in which case the grant may be much older than one renewal period.
     idle: bool,
-    /// b0 of renewals without grant, oldest first, of all links.
-    issued: VecDeque<u64>,
-    up: Option<LinkTimers>,
+    /// The send times of the unanswered renewals on all links, oldest first. A renewal carries its send time in the field `b0_ns`.
+    pending: VecDeque<u64>,
+    /// `None` while no link is timers.
+    timers: Option<LinkTimers>,
 }
 
 impl Default for Lease {
@@ -66,10 +74,10 @@ impl Default for Lease {
             now_ns: 0,
             lease_ns: LEASE_DEFAULT_MS * NS_PER_MS,
             bounding: None,
-            wide: false,
+            extended: false,
             idle: false,
-            issued: VecDeque::new(),
-            up: None,
+            pending: VecDeque::new(),
+            timers: None,
         }
     }
 }
@@ -82,7 +90,7 @@ struct LinkTimers {
     next_renew_ns: u64,
     next_load_ns: u64,
     next_resync_ns: u64,
-    /// Renewals since the last grant.
+    /// The number of renewals sent since the last grant.
     unanswered: u32,
     /// Nothing is sent before this time, unless a runner arrives.
     idle_until_ns: u64,
@@ -90,15 +98,15 @@ struct LinkTimers {
 
 impl Lease {
     pub(super) const fn is_up(&self) -> bool {
-        self.up.is_some()
+        self.timers.is_some()
     }
 
-    /// A link is welcomed: the first renewal and load report go out on the next tick, which is due at once.
+    /// Starts the timers for a link that a node has just accepted. The first renewal and load report are due at once.
     pub(super) fn connect(&mut self, welcome: &v1::Welcome, now_ns: u64) {
-        self.enter(welcome.host_epoch.as_ref().map(Epoch::from));
+        self.set_host_epoch(welcome.host_epoch.as_ref().map(Epoch::from));
         let resync_ns = period_ns(welcome.resync_ms, RESYNC_DEFAULT_MS);
         self.lease_ns = period_ns(welcome.lease_ms, LEASE_DEFAULT_MS);
-        self.up = Some(LinkTimers {
+        self.timers = Some(LinkTimers {
             renew_ns: period_ns(welcome.renew_ms, RENEW_DEFAULT_MS),
             load_ns: period_ns(welcome.load_report_ms, LOAD_DEFAULT_MS),
             resync_ns,
@@ -110,42 +118,42 @@ impl Lease {
         });
     }
 
-    /// P3: grants belong to a host epoch; runners carry over with the deadlines they have.
-    pub(super) fn enter(&mut self, host_epoch: Option<Epoch>) {
+    /// Switches to `host_epoch`, and discards the grants of the previous one. Runners keep the deadlines that they have (rule P3).
+    pub(super) fn set_host_epoch(&mut self, host_epoch: Option<Epoch>) {
         if self.host_epoch != host_epoch {
             self.host_epoch = host_epoch;
             self.granted = None;
             self.bounding = None;
-            self.wide = false;
-            self.issued.clear();
+            self.extended = false;
+            self.pending.clear();
         }
     }
 
-    /// P13: no wider grant has been accepted since a bounding grant.
+    /// Whether a bounding grant is in force: one has arrived, and no grant has extended deadlines since.
     pub(super) fn is_bounding(&self) -> bool {
-        self.phase().is_some()
+        self.bounding_phase().is_some()
     }
 
-    /// Of that grant.
-    fn phase(&self) -> Option<u64> {
-        self.bounding.filter(|_| !self.wide).map(|(_, phase)| phase)
+    /// The phase number of the bounding grant that is in force.
+    fn bounding_phase(&self) -> Option<u64> {
+        self.bounding.filter(|_| !self.extended).map(|(_, phase)| phase)
     }
 
     pub(super) fn disconnect(&mut self) {
-        self.up = None;
+        self.timers = None;
     }
 
     /// When the next periodic message is due.
     pub(super) fn next_ns(&self, has_runners: bool) -> u64 {
-        let Some(up) = &self.up else { return u64::MAX };
-        let next_ns = up.next_renew_ns.min(up.next_load_ns).min(up.next_resync_ns);
-        if has_runners { next_ns } else { next_ns.max(up.idle_until_ns) }
+        let Some(timers) = &self.timers else { return u64::MAX };
+        let next_ns = timers.next_renew_ns.min(timers.next_load_ns).min(timers.next_resync_ns);
+        if has_runners { next_ns } else { next_ns.max(timers.idle_until_ns) }
     }
 
-    /// The time that a start needs before its stop sequence would begin, if the newest grant is an idle host's: two renewals, so that an
-    /// election does not end it. With less it waits for the renewal that its request has triggered.
-    pub(super) fn idle_start_needs_ns(&self) -> Option<u64> {
-        let renew_ns = self.up.as_ref().map_or(RENEW_DEFAULT_MS * NS_PER_MS, |up| up.renew_ns);
+    /// If the host was idle at its newest grant: how long a new runner must be able to run before it would be stopped for its deadline.
+    /// That is two renewal periods, so that a leader election does not end it. With less time left, the start waits for the next grant.
+    pub(super) fn idle_start_margin_ns(&self) -> Option<u64> {
+        let renew_ns = self.timers.as_ref().map_or(RENEW_DEFAULT_MS * NS_PER_MS, |timers| timers.renew_ns);
         self.idle.then(|| renew_ns.saturating_mul(UNANSWERED_MAX.into()))
     }
 }
@@ -160,48 +168,48 @@ pub(super) fn on_tick(core: &mut Core, now_ns: u64, out: &mut Out) {
     if now_ns < core.lease.next_ns(!core.runners.is_empty()) {
         return;
     }
-    let Some(up) = &mut core.lease.up else { return };
-    if now_ns >= up.next_renew_ns {
-        up.next_renew_ns = now_ns.saturating_add(up.renew_ns);
-        if up.unanswered >= UNANSWERED_MAX && up.unanswered.is_power_of_two() {
-            let reason = format!("{} renewals are unanswered", up.unanswered);
+    let Some(timers) = &mut core.lease.timers else { return };
+    if now_ns >= timers.next_renew_ns {
+        timers.next_renew_ns = now_ns.saturating_add(timers.renew_ns);
+        if timers.unanswered >= UNANSWERED_MAX && timers.unanswered.is_power_of_two() {
+            let reason = format!("{} renewals are unanswered", timers.unanswered);
             out.push(Effect::Move(Move { reason, kind: MoveKind::Silent }));
         }
         if core.lease.host_epoch.is_some() {
-            up.unanswered = up.unanswered.saturating_add(1);
+            timers.unanswered = timers.unanswered.saturating_add(1);
             if let Some(renewal) = core.renewal(now_ns) {
                 out.push(Effect::Send(Box::new(Message::Renewal(renewal))));
             }
         }
     }
-    let Some(up) = &mut core.lease.up else { return };
-    if now_ns >= up.next_load_ns {
-        up.next_load_ns = now_ns.saturating_add(up.load_ns);
+    let Some(timers) = &mut core.lease.timers else { return };
+    if now_ns >= timers.next_load_ns {
+        timers.next_load_ns = now_ns.saturating_add(timers.load_ns);
         out.push(Effect::ReportLoad);
     }
-    if now_ns >= up.next_resync_ns {
-        up.next_resync_ns = now_ns.saturating_add(up.resync_ns);
+    if now_ns >= timers.next_resync_ns {
+        timers.next_resync_ns = now_ns.saturating_add(timers.resync_ns);
         let full = v1::Observed { runners: core.list(), full: true, seen: Some(core.seen.into()) };
         out.push(Effect::Send(Box::new(Message::Observed(full))));
     }
 }
 
 impl Core {
-    /// A renewal to be sent now (P5); `None` without a host epoch.
+    /// A renewal to be sent now (rule P5); `None` without a host epoch.
     pub fn renewal(&mut self, now_ns: u64) -> Option<v1::Renewal> {
         let host_epoch = self.lease.host_epoch?;
-        let issued = &mut self.lease.issued;
-        if issued.back() != Some(&now_ns) {
-            issued.push_back(now_ns);
+        let pending = &mut self.lease.pending;
+        if pending.back() != Some(&now_ns) {
+            pending.push_back(now_ns);
         }
-        if issued.len() > PENDING_MAX {
-            issued.pop_front();
+        if pending.len() > PENDING_MAX {
+            pending.pop_front();
         }
         Some(v1::Renewal {
             host_epoch: Some(host_epoch.into()),
             boot_id: self.identity.boot_id.clone(),
             b0_ns: now_ns,
-            bounded_phase: self.lease.phase().filter(|_| all_bounded(self)).unwrap_or(0),
+            bounded_phase: self.lease.bounding_phase().filter(|_| all_bounded(self)).unwrap_or(0),
         })
     }
 }
@@ -215,45 +223,45 @@ pub(super) fn on_grant(core: &mut Core, grant: &v1::Grant, now_ns: u64, out: &mu
         warn!(b0_ns = renewal.b0_ns, "a grant that matches no renewal of this agent is ignored");
         return;
     }
-    let b0_ns = renewal.b0_ns;
-    if !lease.issued.contains(&b0_ns) {
+    let sent_ns = renewal.b0_ns;
+    if !lease.pending.contains(&sent_ns) {
         return;
     }
-    lease.issued.retain(|issued_ns| *issued_ns > b0_ns);
-    lease.last_rtt_us = now_ns.saturating_sub(b0_ns) / 1000;
+    lease.pending.retain(|pending_ns| *pending_ns > sent_ns);
+    lease.last_rtt_us = now_ns.saturating_sub(sent_ns) / 1000;
     lease.idle = grant.idle_renew_ms > 0 && core.runners.is_empty();
-    if let Some(up) = &mut lease.up {
-        up.unanswered = 0;
-        let from_ns = now_ns.min(b0_ns.saturating_add(ROUND_TRIP_MAX_NS));
+    if let Some(timers) = &mut lease.timers {
+        timers.unanswered = 0;
+        let from_ns = now_ns.min(sent_ns.saturating_add(ROUND_TRIP_MAX_NS));
         let pause_ns = u64::from(grant.idle_renew_ms) * NS_PER_MS;
-        up.idle_until_ns = if lease.idle { from_ns.saturating_add(pause_ns) } else { 0 };
+        timers.idle_until_ns = if lease.idle { from_ns.saturating_add(pause_ns) } else { 0 };
     }
-    let granted = lease.accept(grant, b0_ns, now_ns);
+    let granted = lease.accept_grant(grant, sent_ns, now_ns);
     if grant.bounding {
         bound_all(core, &granted, out);
     } else {
         raise_all(core, &granted, out);
     }
-    // P10: starts wait for a grant that leaves them time.
+    // Starts may have been waiting for a grant that leaves them enough time (rule P10).
     start_waiting(core, out);
 }
 
 impl Lease {
-    /// P13: a grant's width applies only if the renewal was sent after the last bounding grant arrived; an earlier renewal may have been
-    /// decided on state older than that grant.
-    fn accept(&mut self, grant: &v1::Grant, b0_ns: u64, now_ns: u64) -> Granted {
-        let newest_ns = self.granted.map_or(b0_ns, |granted| granted.b0_ns.max(b0_ns));
-        let narrow = Granted { b0_ns: newest_ns, lease_ns: self.lease_ns, widen_ns: 0, unbounded: false };
+    /// Stores `grant` as the newest one. Its extension applies only if the renewal was sent after the last bounding grant arrived,
+    /// because the leader may have answered an earlier renewal from older state (rule P13).
+    fn accept_grant(&mut self, grant: &v1::Grant, sent_ns: u64, now_ns: u64) -> Granted {
+        let newest_ns = self.granted.map_or(sent_ns, |granted| granted.b0_ns.max(sent_ns));
+        let unextended = Granted { b0_ns: newest_ns, lease_ns: self.lease_ns, widen_ns: 0, unbounded: false };
         let granted = if grant.bounding {
             self.bounding = Some((now_ns, grant.phase));
-            self.wide = false;
-            narrow
-        } else if self.bounding.is_some_and(|(arrived_ns, _)| b0_ns < arrived_ns) {
-            narrow
+            self.extended = false;
+            unextended
+        } else if self.bounding.is_some_and(|(arrived_ns, _)| sent_ns < arrived_ns) {
+            unextended
         } else {
             let widen_ns = grant.widen_ms.saturating_mul(NS_PER_MS);
-            self.wide |= grant.unbounded || widen_ns > 0;
-            Granted { b0_ns, widen_ns, unbounded: grant.unbounded, ..narrow }
+            self.extended |= grant.unbounded || widen_ns > 0;
+            Granted { b0_ns: sent_ns, widen_ns, unbounded: grant.unbounded, ..unextended }
         };
         self.granted = Some(granted);
         granted

@@ -1,55 +1,63 @@
-//! P5, P10, P13 over interleavings: a network that delays, reorders, repeats and loses, crashes of the agent, clocks 1 %
-//! apart. Whenever the leader's rules would allow a fence, what it covers must be dead.
+//! Property tests of leases (rules P5, P10, P13 in docs/protocol.md). The network delays, reorders, repeats and loses messages, the
+//! agent crashes, and the clocks differ by 1 %. Whenever the leader may *fence* a runner (declare it dead and start it elsewhere), the
+//! runner must really be dead.
+//!
+//! The agent renews the host's lease periodically, and the leader answers each renewal with a *grant*. Each grant gives every runner a
+//! deadline, at which its *shim* (the process that owns its terminal) kills it. Without contact with the leader, a `stop` runner is
+//! stopped after a time called its *hold*, and a `keep` runner keeps running. Grants extend all holds during maintenance, and are
+//! *unbounded* for a cluster's only host. Afterwards a *bounding* grant shortens the deadlines again, and the host is *bounded* once
+//! its shims have confirmed that. Grants belong to a *host epoch*, one admission of the host.
 
 use proptest::prelude::*;
 use stratavore_proto::v1;
-use stratavore_proto::v1::agent_message::Message as Up;
-use stratavore_proto::v1::node_message::Message as Down;
+use stratavore_proto::v1::agent_message::Message as ToNode;
+use stratavore_proto::v1::node_message::Message as FromNode;
 
 use super::deadline::Deadline;
-use super::lease_field::{Field, LEASE_MS, MS};
+use super::lease_harness::{Harness, LEASE_MS, MS};
 use super::on_tick;
 use super::world::key;
 use crate::epoch::{Epoch, RunnerKey};
 
+/// One step of a test. A `usize` selects one of the pending starts, deadlines or messages.
 #[derive(Debug, Clone)]
-enum Act {
-    Pass(u64),
+enum Action {
+    Advance(u64),
     Tick,
     Launch(bool, u64),
     Start(usize),
-    Wish(usize),
+    DeliverDeadline(usize),
     Report,
-    Up(usize),
-    UpAgain(usize),
-    LoseUp(usize),
-    Down(usize),
-    DownAgain(usize),
-    LoseDown(usize),
+    ToLeader(usize),
+    DuplicateToLeader(usize),
+    LoseToLeader(usize),
+    ToHost(usize),
+    DuplicateToHost(usize),
+    LoseToHost(usize),
     Crash,
     SecondHost,
-    Maintain(bool),
+    Maintenance(bool),
 }
 
-fn act() -> impl Strategy<Value = Act> {
+fn action() -> impl Strategy<Value = Action> {
     let n = any::<usize>;
     prop_oneof![
-        6 => (1..9_000u64).prop_map(Act::Pass),
-        1 => (9_000..90_000u64).prop_map(Act::Pass),
-        8 => Just(Act::Tick),
-        2 => (any::<bool>(), LEASE_MS..120_000).prop_map(|(keep, hold)| Act::Launch(keep, hold)),
-        3 => n().prop_map(Act::Start),
-        6 => n().prop_map(Act::Wish),
-        3 => Just(Act::Report),
-        8 => n().prop_map(Act::Up),
-        1 => n().prop_map(Act::UpAgain),
-        1 => n().prop_map(Act::LoseUp),
-        8 => n().prop_map(Act::Down),
-        1 => n().prop_map(Act::DownAgain),
-        1 => n().prop_map(Act::LoseDown),
-        1 => Just(Act::Crash),
-        1 => Just(Act::SecondHost),
-        1 => any::<bool>().prop_map(Act::Maintain),
+        6 => (1..9_000u64).prop_map(Action::Advance),
+        1 => (9_000..90_000u64).prop_map(Action::Advance),
+        8 => Just(Action::Tick),
+        2 => (any::<bool>(), LEASE_MS..120_000).prop_map(|(keep, hold)| Action::Launch(keep, hold)),
+        3 => n().prop_map(Action::Start),
+        6 => n().prop_map(Action::DeliverDeadline),
+        3 => Just(Action::Report),
+        8 => n().prop_map(Action::ToLeader),
+        1 => n().prop_map(Action::DuplicateToLeader),
+        1 => n().prop_map(Action::LoseToLeader),
+        8 => n().prop_map(Action::ToHost),
+        1 => n().prop_map(Action::DuplicateToHost),
+        1 => n().prop_map(Action::LoseToHost),
+        1 => Just(Action::Crash),
+        1 => Just(Action::SecondHost),
+        1 => any::<bool>().prop_map(Action::Maintenance),
     ]
 }
 
@@ -57,67 +65,79 @@ fn take<T>(from: &mut Vec<T>, n: usize) -> Option<T> {
     (!from.is_empty()).then(|| n % from.len()).map(|at| from.remove(at))
 }
 
-fn play(field: &mut Field, act: Act) {
-    match act {
-        Act::Pass(ms) => field.pass(ms),
-        Act::Tick => {
-            let now_ns = field.host_now_ns;
-            field.input(|core, out| on_tick(core, now_ns, out));
+fn play(harness: &mut Harness, action: Action) {
+    match action {
+        Action::Advance(ms) => harness.advance(ms),
+        Action::Tick => {
+            let now_ns = harness.host_now_ns;
+            harness.input(|core, out| on_tick(core, now_ns, out));
         }
-        Act::Launch(keep, hold_ms) => field.launch(keep, hold_ms),
-        Act::Start(n) => field.start(n),
-        Act::Wish(n) => field.apply_target(n),
-        Act::Report => field.report(),
-        Act::Up(n) => {
-            if let Some(message) = take(&mut field.up, n) {
-                field.reach_leader(&message);
+        Action::Launch(keep, hold_ms) => harness.launch(keep, hold_ms),
+        Action::Start(n) => harness.start(n),
+        Action::DeliverDeadline(n) => harness.deliver_deadline(n),
+        Action::Report => harness.report(),
+        Action::ToLeader(n) => {
+            if let Some(message) = take(&mut harness.to_leader, n) {
+                harness.deliver_to_leader(&message);
             }
         }
-        Act::UpAgain(n) => {
-            if let Some(message) = (!field.up.is_empty()).then(|| field.up[n % field.up.len()].clone()) {
-                field.reach_leader(&message);
-            }
-        }
-        Act::LoseUp(n) => drop(take(&mut field.up, n)),
-        Act::Down(n) => {
-            if let Some(message) = take(&mut field.down, n) {
-                field.deliver(message);
-            }
-        }
-        Act::DownAgain(n) => {
-            if let Some(message) = (!field.down.is_empty()).then(|| field.down[n % field.down.len()].clone())
+        Action::DuplicateToLeader(n) => {
+            if let Some(message) = (!harness.to_leader.is_empty())
+                .then(|| harness.to_leader[n % harness.to_leader.len()].clone())
             {
-                field.deliver(message);
+                harness.deliver_to_leader(&message);
             }
         }
-        Act::LoseDown(n) => drop(take(&mut field.down, n)),
-        Act::Crash => field.crash(),
-        Act::SecondHost => field.leader.unbounded = false,
-        Act::Maintain(on) => {
-            if !field.leader.unbounded && field.leader.widened != on {
-                field.leader.widened = on;
-                // Until the end of this is bounded, a wider lease may be held.
-                field.phases += 1;
-                field.leader.bounding = Some(field.phases);
+        Action::LoseToLeader(n) => drop(take(&mut harness.to_leader, n)),
+        Action::ToHost(n) => {
+            if let Some(message) = take(&mut harness.to_host, n) {
+                harness.deliver(message);
+            }
+        }
+        Action::DuplicateToHost(n) => {
+            if let Some(message) =
+                (!harness.to_host.is_empty()).then(|| harness.to_host[n % harness.to_host.len()].clone())
+            {
+                harness.deliver(message);
+            }
+        }
+        Action::LoseToHost(n) => drop(take(&mut harness.to_host, n)),
+        Action::Crash => harness.crash(),
+        Action::SecondHost => harness.leader.unbounded = false,
+        Action::Maintenance(on) => {
+            if !harness.leader.unbounded && harness.leader.widened != on {
+                harness.leader.widened = on;
+                // The host may have extended deadlines until it has confirmed this phase.
+                harness.phases += 1;
+                harness.leader.bounding = Some(harness.phases);
             }
         }
     }
-    field.check();
+    harness.check();
 }
 
 #[test]
-fn p13_a_start_that_crosses_the_end_of_maintenance_is_lowered_before_the_host_counts_as_bounded() {
-    use Act::{Down, Launch, Maintain, Pass, Start, Tick, Up};
-    let mut field = Field::new(990, false);
-    // Armed under the wide grant, up after the bounding one.
-    let widened = [Maintain(true), Pass(1), Tick, Pass(1), Up(0), Maintain(false)];
-    let crossing = [Pass(2100), Tick, Down(0), Launch(false, LEASE_MS), Pass(2100), Up(0), Down(0), Start(0)];
-    for act in widened.into_iter().chain(crossing).chain([Tick, Up(0)]) {
-        play(&mut field, act);
+fn p13_a_runner_starting_as_maintenance_ends_gets_a_normal_deadline_before_the_host_counts_as_bounded() {
+    use Action::{Advance, Launch, Maintenance, Start, Tick, ToHost, ToLeader};
+    let mut harness = Harness::new(990, false);
+    // The runner gets its deadline from an extended grant, and its shim starts after the bounding grant has arrived.
+    let widened = [Maintenance(true), Advance(1), Tick, Advance(1), ToLeader(0), Maintenance(false)];
+    let overlapping = [
+        Advance(2100),
+        Tick,
+        ToHost(0),
+        Launch(false, LEASE_MS),
+        Advance(2100),
+        ToLeader(0),
+        ToHost(0),
+        Start(0),
+    ];
+    for action in widened.into_iter().chain(overlapping).chain([Tick, ToLeader(0)]) {
+        play(&mut harness, action);
     }
     for _ in 0..60 {
-        field.pass(5_000);
-        field.check();
+        harness.advance(5_000);
+        harness.check();
     }
 }
 
@@ -125,118 +145,118 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 1024, ..ProptestConfig::default() })]
 
     #[test]
-    fn p5_p10_p13_what_may_be_fenced_is_dead(
+    fn p5_p10_p13_a_runner_that_may_be_fenced_is_dead(
         rate in 990..=1010u64,
         unbounded in any::<bool>(),
-        acts in proptest::collection::vec(act(), 1..160),
+        actions in proptest::collection::vec(action(), 1..160),
     ) {
-        let mut field = Field::new(rate, unbounded);
-        for act in acts {
-            play(&mut field, act);
+        let mut harness = Harness::new(rate, unbounded);
+        for action in actions {
+            play(&mut harness, action);
         }
         // And then the host is cut off permanently.
         for _ in 0..60 {
-            field.pass(5_000);
-            field.check();
+            harness.advance(5_000);
+            harness.check();
         }
     }
 
-    /// Without faults nothing dies, whatever is launched, and a bounding comes to its end.
+    /// No runner dies in an outage that is shorter than its hold, and the host becomes bounded.
     #[test]
-    fn p13_outages_are_not_deaths(
+    fn p13_runners_survive_an_outage_shorter_than_their_hold(
         launches in proptest::collection::vec((any::<bool>(), LEASE_MS..120_000), 1..8),
         outage_ms in 0..60_000u64,
     ) {
-        let mut field = Field::new(1000, true);
+        let mut harness = Harness::new(1000, true);
         for (keep, hold_ms) in launches {
-            field.launch(keep, hold_ms.max(75_000));
+            harness.launch(keep, hold_ms.max(75_000));
             for _ in 0..3 {
-                round(&mut field);
+                round(&mut harness);
             }
         }
-        field.leader.unbounded = false;
+        harness.leader.unbounded = false;
         for _ in 0..4 {
-            round(&mut field);
+            round(&mut harness);
         }
-        prop_assert_eq!(field.leader.bounding, None, "LeaseBounded is committed");
-        field.pass(outage_ms);
+        prop_assert_eq!(harness.leader.bounding, None, "the leader counts the host as bounded");
+        harness.advance(outage_ms);
         for _ in 0..4 {
-            round(&mut field);
+            round(&mut harness);
         }
-        prop_assert_eq!((field.died, field.shims.len()), (0, field.placed.len()));
+        prop_assert_eq!((harness.died, harness.shims.len()), (0, harness.placed.len()));
     }
 }
 
-/// One period in which everything arrives.
-fn round(field: &mut Field) {
-    play(field, Act::Pass(2_000));
-    play(field, Act::Tick);
+/// Plays one renewal period in which every message arrives.
+fn round(harness: &mut Harness) {
+    play(harness, Action::Advance(2_000));
+    play(harness, Action::Tick);
     for _ in 0..3 {
-        while !field.starts.is_empty() {
-            play(field, Act::Start(0));
+        while !harness.starts.is_empty() {
+            play(harness, Action::Start(0));
         }
-        while !field.targets.is_empty() {
-            play(field, Act::Wish(0));
+        while !harness.pending_deadlines.is_empty() {
+            play(harness, Action::DeliverDeadline(0));
         }
-        play(field, Act::Report);
-        while !field.up.is_empty() {
-            play(field, Act::Up(0));
+        play(harness, Action::Report);
+        while !harness.to_leader.is_empty() {
+            play(harness, Action::ToLeader(0));
         }
-        while !field.down.is_empty() {
-            play(field, Act::Down(0));
+        while !harness.to_host.is_empty() {
+            play(harness, Action::ToHost(0));
         }
     }
 }
 
-fn started(keep: bool, hold_ms: u64, unbounded: bool) -> (Field, RunnerKey) {
-    let mut field = Field::new(1000, unbounded);
-    field.launch(keep, hold_ms);
-    round(&mut field);
-    let key = field.shims.keys().next().unwrap().clone();
-    (field, key)
+fn started(keep: bool, hold_ms: u64, unbounded: bool) -> (Harness, RunnerKey) {
+    let mut harness = Harness::new(1000, unbounded);
+    harness.launch(keep, hold_ms);
+    round(&mut harness);
+    let key = harness.shims.keys().next().unwrap().clone();
+    (harness, key)
 }
 
 #[test]
 fn p5_a_stop_runner_lives_for_its_hold_and_a_kept_one_for_ever() {
-    let (field, key) = started(false, 100_000, false);
-    // Acknowledged within the round, so the grant of the round counts with the hold.
-    assert_eq!(field.shims[&key].deadline.ns(), field.host_now_ns + 99_000 * MS);
-    let (field, key) = started(true, 100_000, false);
-    assert_eq!(field.shims[&key].deadline, Deadline::NEVER);
+    let (harness, key) = started(false, 100_000, false);
+    // The cluster acknowledged the runner within the round, so its deadline is 99 % of its hold, not of the lease.
+    assert_eq!(harness.shims[&key].deadline.ns(), harness.host_now_ns + 99_000 * MS);
+    let (harness, key) = started(true, 100_000, false);
+    assert_eq!(harness.shims[&key].deadline, Deadline::NEVER);
 }
 
 #[test]
-fn p10_until_its_first_report_is_acknowledged_every_runner_has_the_lease_only() {
+fn p10_until_its_first_report_is_acknowledged_a_runner_lives_for_one_lease_only() {
     for keep in [false, true] {
-        let mut field = Field::new(1000, false);
-        field.launch(keep, 100_000);
-        assert!(field.starts.is_empty(), "no grant yet, nothing to be armed with");
-        play(&mut field, Act::Tick);
-        play(&mut field, Act::Up(0));
-        play(&mut field, Act::Down(0));
-        assert_eq!(field.starts.len(), 1);
-        assert_eq!(field.starts[0].2.ns(), field.host_now_ns + LEASE_MS * 99 / 100 * MS);
-        play(&mut field, Act::Start(0));
-        // More grants, no acknowledgement.
+        let mut harness = Harness::new(1000, false);
+        harness.launch(keep, 100_000);
+        assert!(harness.starts.is_empty(), "without a grant there is no deadline to start with");
+        play(&mut harness, Action::Tick);
+        play(&mut harness, Action::ToLeader(0));
+        play(&mut harness, Action::ToHost(0));
+        assert_eq!(harness.starts.len(), 1);
+        assert_eq!(harness.starts[0].2.ns(), harness.host_now_ns + LEASE_MS * 99 / 100 * MS);
+        play(&mut harness, Action::Start(0));
+        // More grants arrive, but the runner's reports are lost, so none is acknowledged.
         for _ in 0..5 {
-            play(&mut field, Act::Pass(2_000));
-            play(&mut field, Act::Tick);
-            field.up.retain(|message| matches!(message, Up::Renewal(_)));
-            while !field.up.is_empty() {
-                play(&mut field, Act::Up(0));
+            play(&mut harness, Action::Advance(2_000));
+            play(&mut harness, Action::Tick);
+            harness.to_leader.retain(|message| matches!(message, ToNode::Renewal(_)));
+            while !harness.to_leader.is_empty() {
+                play(&mut harness, Action::ToLeader(0));
             }
-            play(&mut field, Act::Down(0));
-            play(&mut field, Act::Wish(0));
+            play(&mut harness, Action::ToHost(0));
+            play(&mut harness, Action::DeliverDeadline(0));
         }
-        let shim = field.shims.values().next().unwrap();
-        assert_eq!(shim.deadline.ns(), field.host_now_ns + LEASE_MS * 99 / 100 * MS);
+        let shim = harness.shims.values().next().unwrap();
+        assert_eq!(shim.deadline.ns(), harness.host_now_ns + LEASE_MS * 99 / 100 * MS);
     }
 }
 
 #[test]
 fn p10_a_start_of_another_host_epoch_waits() {
-    let mut field = Field::new(1000, true);
-    round(&mut field);
+    let mut harness = Harness::new(1000, true);
+    round(&mut harness);
     let key = key(99, Epoch::new(1, 99));
     let order = |host_epoch| v1::DesiredRunner {
         runner: key.runner().into(),
@@ -253,37 +273,37 @@ fn p10_a_start_of_another_host_epoch_waits() {
         runners: vec![order(host_epoch)],
         ..Default::default()
     };
-    field.deliver(Down::Desired(desired(99, 7)));
-    play(&mut field, Act::Tick);
-    assert!(field.starts.is_empty());
-    field.deliver(Down::Desired(desired(100, 1)));
-    play(&mut field, Act::Pass(2_000));
-    play(&mut field, Act::Tick);
-    while !field.up.is_empty() {
-        play(&mut field, Act::Up(0));
+    harness.deliver(FromNode::Desired(desired(99, 7)));
+    play(&mut harness, Action::Tick);
+    assert!(harness.starts.is_empty());
+    harness.deliver(FromNode::Desired(desired(100, 1)));
+    play(&mut harness, Action::Advance(2_000));
+    play(&mut harness, Action::Tick);
+    while !harness.to_leader.is_empty() {
+        play(&mut harness, Action::ToLeader(0));
     }
-    while !field.down.is_empty() {
-        play(&mut field, Act::Down(0));
+    while !harness.to_host.is_empty() {
+        play(&mut harness, Action::ToHost(0));
     }
-    assert_eq!(field.starts.len(), 1);
+    assert_eq!(harness.starts.len(), 1);
 }
 
 #[test]
-fn p13_an_unbounded_grant_that_comes_after_the_bounding_moves_nothing() {
-    let (mut field, key) = started(false, 100_000, true);
-    assert_eq!(field.shims[&key].deadline, Deadline::NEVER);
-    play(&mut field, Act::Pass(2_000));
-    play(&mut field, Act::Tick);
-    field.up.retain(|message| matches!(message, Up::Renewal(_)));
-    play(&mut field, Act::Up(0));
-    let late = field.down.remove(0);
-    field.leader.unbounded = false;
-    round(&mut field);
-    let bounded = field.shims[&key].deadline;
+fn p13_an_unbounded_grant_that_arrives_after_the_bounding_grant_changes_no_deadline() {
+    let (mut harness, key) = started(false, 100_000, true);
+    assert_eq!(harness.shims[&key].deadline, Deadline::NEVER);
+    play(&mut harness, Action::Advance(2_000));
+    play(&mut harness, Action::Tick);
+    harness.to_leader.retain(|message| matches!(message, ToNode::Renewal(_)));
+    play(&mut harness, Action::ToLeader(0));
+    let late = harness.to_host.remove(0);
+    harness.leader.unbounded = false;
+    round(&mut harness);
+    let bounded = harness.shims[&key].deadline;
     assert!(bounded.is_finite());
-    field.deliver(late);
-    assert!(field.targets.is_empty());
-    round(&mut field);
-    assert!(field.shims[&key].deadline.is_finite());
-    assert_eq!(field.leader.bounding, None);
+    harness.deliver(late);
+    assert!(harness.pending_deadlines.is_empty());
+    round(&mut harness);
+    assert!(harness.shims[&key].deadline.is_finite());
+    assert_eq!(harness.leader.bounding, None);
 }

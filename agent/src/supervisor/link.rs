@@ -1,4 +1,9 @@
-//! The link to the gateway: hello, welcome, and every message that comes down.
+//! Handles the *link*, the agent's connection to a node (its *gateway*): builds the agent's first message (the *hello*), checks the
+//! node's answer (the *welcome*), and dispatches every later message from the node.
+//!
+//! After a long silence the leader *fences* a host: it declares certain runners dead, and the fence *covers* those. This ends the *host
+//! epoch*, the period for which the host's lease could be renewed. The cluster's *incarnation* is a number that each restore or forced
+//! recovery raises.
 
 use prost::Message as _;
 use stratavore_proto::v1;
@@ -7,15 +12,15 @@ use tracing::{debug, info, warn};
 
 use super::desired::{drop_partial, on_desired};
 use super::effect::{Effect, Finish, Move, MoveKind};
-use super::entry::{Want, is_final};
+use super::entry::{DesiredState, is_final};
 use super::halt::{execute_stop, finish_when_done, on_halt};
 use super::{Core, LIST_BYTES_MAX, Out, lease, runner};
 use crate::epoch::RunnerKey;
 
-/// Reason recorded for runners that a fence covers (P7).
+/// Reason recorded for runners that a fence covers (rule P7 in docs/protocol.md).
 const REASON_FENCED: &str = "host_fenced";
 
-/// Tag and length of one report in a list.
+/// The protobuf tag and length prefix of one report in a list.
 const REPORT_FRAMING_BYTES: usize = 4;
 
 /// Code of a refusal that ends the host epoch.
@@ -24,7 +29,7 @@ const CODE_FENCED: &str = "fenced";
 /// Code of a GoAway after which the node closes the link.
 const CODE_STOPPING: &str = "stopping";
 
-/// Code of a GoAway to the link that another one has replaced.
+/// Code of a GoAway on a link that a newer link of this host has replaced.
 const CODE_REPLACED: &str = "replaced";
 
 /// A change of the link.
@@ -34,13 +39,13 @@ pub enum LinkEvent {
     Up(Box<v1::Welcome>),
     /// The link is gone. Runners keep running.
     Down,
-    /// Every node refuses this host's key: it was removed (P18).
+    /// Every node refuses this host's key: it was removed (rule P18).
     Revoked,
 }
 
 impl Core {
-    /// The first frame of a connection: everything on this host (P14). Later changes are reported again once the link is up; so are
-    /// reports queued for the current link, which may yet be the one that stays.
+    /// Builds the first frame of a connection, which lists every runner on this host (rule P14). Later changes are reported once the
+    /// link is up. Reports that are queued for an existing link stay queued, since the new connection may fail.
     pub fn hello(&mut self, connection: u64) -> v1::Hello {
         if !self.lease.is_up() {
             self.dirty.clear();
@@ -55,18 +60,18 @@ impl Core {
             protocol_max: stratavore_proto::AGENT_PROTOCOL_MAX,
             facts: Some(self.identity.facts.clone()),
             seen: Some(self.seen.into()),
-            runners: fitting(self.list()),
+            runners: truncate_to_frame(self.list()),
             host_epoch: self.lease.host_epoch.map(Into::into),
             version: self.identity.version.clone(),
-            // The link knows which incarnation it follows.
+            // The incarnation that this host follows; the caller fills it in.
             follows: 0,
         }
     }
 
-    /// Whether this welcome may be followed.
+    /// Checks whether the agent may use the node that sent this welcome.
     ///
     /// # Errors
-    /// Says why not: an older incarnation (P1) or a protocol that this version does not speak.
+    /// The reason, if the node is of an older incarnation (rule P1) or chose a protocol that this version does not speak.
     pub fn check_welcome(&self, welcome: &v1::Welcome) -> Result<(), String> {
         if welcome.incarnation < self.seen.incarnation {
             return Err(format!(
@@ -82,9 +87,9 @@ impl Core {
     }
 }
 
-/// As much of the list as fits in one frame, running runners first: a fence and a new host epoch need them (P3). The rest is reported as
-/// soon as the link is up; until then its absence means no more than `lost`, under the same boot (P14).
-fn fitting(mut list: Vec<v1::Observation>) -> Vec<v1::Observation> {
+/// Truncates the list to one frame. Running runners come first, because the leader must know them to readmit a fenced host (rule P3).
+/// The rest is reported as soon as the link is up; until then the cluster at worst shows them as `lost` (rule P14).
+fn truncate_to_frame(mut list: Vec<v1::Observation>) -> Vec<v1::Observation> {
     let size = |report: &v1::Observation| report.encoded_len() + REPORT_FRAMING_BYTES;
     if list.iter().map(size).sum::<usize>() <= LIST_BYTES_MAX {
         return list;
@@ -100,18 +105,19 @@ fn fitting(mut list: Vec<v1::Observation>) -> Vec<v1::Observation> {
     list
 }
 
-/// The link went up or down.
+/// Handles a change of the link.
 pub fn on_link(core: &mut Core, event: LinkEvent, now_ns: u64, out: &mut Out) {
     core.lease.now_ns = now_ns;
     match event {
         LinkEvent::Up(welcome) => {
             drop_partial(core);
             if core.lease.is_up() {
-                // Reports sent on the replaced link after this one's hello may never have arrived.
-                let unheard = core.runners.iter().filter(|(_, entry)| entry.acked_rev < entry.report.rev);
-                core.dirty.extend(unheard.map(|(key, _)| key.clone()));
+                // Reports that were sent on the old link after the new link's hello may have been lost.
+                let unacknowledged =
+                    core.runners.iter().filter(|(_, entry)| entry.acked_rev < entry.report.rev);
+                core.dirty.extend(unacknowledged.map(|(key, _)| key.clone()));
             }
-            if fitting(core.list()).len() < core.runners.len() {
+            if truncate_to_frame(core.list()).len() < core.runners.len() {
                 core.dirty.extend(core.runners.keys().cloned());
             }
             core.lease.connect(&welcome, now_ns);
@@ -128,7 +134,7 @@ pub fn on_link(core: &mut Core, event: LinkEvent, now_ns: u64, out: &mut Out) {
     }
 }
 
-/// A message of the gateway.
+/// Handles a message from the gateway.
 pub fn on_message(core: &mut Core, message: Message, now_ns: u64, out: &mut Out) {
     core.lease.now_ns = now_ns;
     match message {
@@ -143,7 +149,7 @@ pub fn on_message(core: &mut Core, message: Message, now_ns: u64, out: &mut Out)
             warn!(reason = removed.reason, "the cluster removed this host; every runner is stopped");
             on_halt(core, Finish::Removed, Finish::Removed.reason(), out);
         }
-        // Replaced by a newer connection of this host: the link is already moving there.
+        // A newer connection of this host has replaced this one, so the failover is already under way.
         Message::GoAway(go_away) if go_away.code == CODE_REPLACED => {}
         Message::GoAway(go_away) => {
             info!(reason = go_away.reason, "the gateway asks this agent to move");
@@ -157,8 +163,8 @@ pub fn on_message(core: &mut Core, message: Message, now_ns: u64, out: &mut Out)
     }
 }
 
-/// A fence ends the host epoch that this agent believed it held (P3). The runners that it covers must not keep running: the next hello
-/// shows them dead, and then there is a new host epoch, into which all others carry over with their deadlines.
+/// Handles a refusal by the gateway. If the host was fenced, this kills the covered runners. The next hello reports them as dead, and
+/// the host gets a new host epoch, in which its other runners keep their deadlines (rule P3).
 fn on_refused(core: &mut Core, refused: &v1::Refused, out: &mut Out) {
     warn!(
         code = refused.code,
@@ -167,12 +173,12 @@ fn on_refused(core: &mut Core, refused: &v1::Refused, out: &mut Out) {
         "refused by the gateway"
     );
     if refused.code == CODE_FENCED {
-        core.lease.enter(None);
+        core.lease.set_host_epoch(None);
     }
     for covered in &refused.covered {
         match RunnerKey::from_wire(&covered.runner, covered.epoch.as_ref()) {
             Ok(key) => kill_covered(core, &key, out),
-            Err(error) => warn!(%error, "a fence names no runner"),
+            Err(error) => warn!(%error, "a fence has an invalid runner id or epoch"),
         }
     }
 }
@@ -180,14 +186,14 @@ fn on_refused(core: &mut Core, refused: &v1::Refused, out: &mut Out) {
 fn kill_covered(core: &mut Core, key: &RunnerKey, out: &mut Out) {
     let Some(entry) = core.runners.get_mut(key) else { return };
     warn!(runner = %key, "covered by a fence: killed");
-    entry.want.raise(Want::Stop { force: true, reason: REASON_FENCED.into() });
+    entry.want.escalate(DesiredState::Stop { force: true, reason: REASON_FENCED.into() });
     execute_stop(core, key, out);
 }
 
 fn on_ack_key(core: &mut Core, acked: &v1::ObservedKey, out: &mut Out) {
     match RunnerKey::from_wire(&acked.runner, acked.epoch.as_ref()) {
         Ok(key) => runner::on_ack(core, &key, acked.rev, out),
-        Err(error) => warn!(%error, "an acknowledgement names no runner"),
+        Err(error) => warn!(%error, "an acknowledgement has an invalid runner id or epoch"),
     }
 }
 
@@ -199,7 +205,7 @@ mod tests {
     use crate::epoch::Epoch;
 
     #[test]
-    fn p14_what_has_no_room_in_the_hello_is_reported_once_the_link_is_up() {
+    fn p14_reports_that_do_not_fit_in_the_hello_are_sent_once_the_link_is_up() {
         const RUNNERS: u64 = 20_000;
         let report = |n| {
             let key = RunnerKey::new(&format!("{n:010}"), Epoch::new(1, 1 << 40)).unwrap();
@@ -213,13 +219,13 @@ mod tests {
         let hello = core.hello(1);
         assert!(hello.encoded_len() <= LIST_BYTES_MAX + 1000, "{} bytes", hello.encoded_len());
         let alive = hello.runners.iter().filter(|report| !is_final(report)).count();
-        assert_eq!(u64::try_from(alive).unwrap(), RUNNERS / 100, "all that live are in it");
-        let mut told: std::collections::BTreeSet<String> =
+        assert_eq!(u64::try_from(alive).unwrap(), RUNNERS / 100, "the hello lists every running runner");
+        let mut reported: std::collections::BTreeSet<String> =
             hello.runners.iter().map(|report| report.runner.clone()).collect();
         on_link(&mut core, LinkEvent::Up(Box::default()), 0, &mut Vec::new());
         while let Some(observed) = core.take_observed() {
-            told.extend(observed.runners.into_iter().map(|report| report.runner));
+            reported.extend(observed.runners.into_iter().map(|report| report.runner));
         }
-        assert_eq!(u64::try_from(told.len()).unwrap(), RUNNERS);
+        assert_eq!(u64::try_from(reported.len()).unwrap(), RUNNERS);
     }
 }

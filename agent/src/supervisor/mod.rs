@@ -1,12 +1,14 @@
-//! The agent's decisions, without any I/O: inputs go in, [`Effect`]s come out.
+//! The *core* of the agent: decides which runners to start and stop, without any I/O. Inputs go in, and [`Effect`]s come out.
 //!
-//! Desired state flows down, observed state flows up, both idempotent by (runner, epoch). The shell feeds [`on_message`], [`on_runner`],
-//! [`on_link`], [`on_tick`], [`on_disk`] and [`on_halt`], executes the effects that they return, and pulls reports with
-//! [`Core::take_observed`] whenever the link has capacity: observed state is a latest-value map, never a queue.
+//! The *shell* (`crate::shell`) does the I/O. It calls [`on_message`], [`on_runner`], [`on_link`], [`on_tick`], [`on_disk`] and
+//! [`on_halt`], and executes the effects that they return. It pulls reports with [`Core::take_observed`] whenever the *link*, the
+//! connection to a node, has capacity. Only the latest report about each runner is kept, so reports never queue up.
 //!
-//! Rules kept here: a start is durable intent first, and an epoch that has ended is never started again (P2);
-//! absence removes only what the author of a set can have known (P14); an end is reported until acknowledged;
-//! a lower incarnation and a foreign cluster are refused (P1).
+//! Every request and report names a runner and an *epoch* (one start of that runner, named by the Raft index that placed it), and may
+//! be repeated safely. The agent records a *start intent* on disk before it spawns the runner's *shim*, the process that owns its
+//! terminal. An epoch that has ended is never started again (rule P2 in docs/protocol.md), and its end is reported until the cluster
+//! acknowledges it; then it is *settled*. A node's list of desired runners stops an unlisted runner only if the node can have known it
+//! (rule P14).
 
 mod deadline;
 mod desired;
@@ -22,11 +24,13 @@ mod fence_properties;
 #[cfg(test)]
 mod idle_tests;
 #[cfg(test)]
-mod lease_field;
+mod lease_harness;
 #[cfg(test)]
 mod lease_properties;
 #[cfg(test)]
 mod properties;
+#[cfg(test)]
+mod tests;
 #[cfg(test)]
 mod world;
 
@@ -45,38 +49,39 @@ pub use link::{LinkEvent, on_link, on_message};
 pub use runner::on_runner;
 
 use crate::epoch::{Epoch, RunnerKey};
-use entry::{Entry, Phase};
+use entry::{Phase, RunnerEntry};
 use lease::Lease;
 
-/// Starts that run at once. More only queue on the processors: a start is about 2 ms of CPU over three processes.
+/// The most starts that run at once. More would only wait for the CPU: a start takes about 2 ms of CPU time in three processes.
 pub const STARTS_MAX: usize = 16;
 
-/// Runners in one report frame: at most about 400 bytes each, far below the frame bound; the next frame follows at once.
+/// The most reports in one frame. Each takes at most about 400 bytes, far below the frame's limit; the next frame follows at once.
 pub const REPORTS_PER_FRAME: usize = 1000;
 
 /// How often a start that lacked disk or processes is tried again: 2 s, in ns.
-const HELD_RETRY_NS: u64 = 2_000_000_000;
+const START_RETRY_NS: u64 = 2_000_000_000;
 
-/// Leftover processes named in one report, and characters of any text in it.
+/// The most leftover processes (those that could not be killed) named in one report, and the most characters of any text in it.
 const LEFTOVERS_MAX: usize = 8;
 const TEXT_CHARS_MAX: usize = 200;
 
-/// Bytes of a list before it is shortened: a frame less the rest of a hello and the framing of each report.
+/// The largest encoded list of reports that is sent in full. The rest of the frame is left for the other fields of the message.
 const LIST_BYTES_MAX: usize = FRAME_BYTES_MAX * 3 / 4;
 
-/// Characters that name a reason in a shortened list; its code is shorter.
+/// The most characters of a text in a shortened list. The reason code at the start of the text is shorter than this.
 const CODE_CHARS_MAX: usize = 32;
 
 /// Effects collected by one call.
+// RENAME: Effects
 pub type Out = Vec<Effect>;
 
-/// This agent's identity; fixed for the life of the process, except for the facts.
+/// This agent's identity, and the facts about its host that it reports when it connects.
 #[derive(Debug, Clone)]
 pub struct Identity {
     pub host_id: String,
     pub cluster_id: String,
     pub boot_id: String,
-    /// Random, once per process.
+    /// A random id of this agent process.
     pub instance: bytes::Bytes,
     pub facts: v1::HostFacts,
     pub version: String,
@@ -85,15 +90,16 @@ pub struct Identity {
 /// The contents of the data directory at startup.
 #[derive(Debug, Clone, Default)]
 pub struct Inventory {
-    /// Highest state index that was durable.
+    /// The highest Raft index that the agent had seen and synced to disk.
     pub seen: Epoch,
-    /// Everything with a shim or with an end that is not acknowledged.
+    /// Reports about the epochs that have a shim, or whose end is not acknowledged.
     pub observed: Vec<v1::Observation>,
-    /// Intents whose shim never started.
+    /// Start intents whose shim never started.
     pub intended: Vec<RunnerKey>,
     /// Directories whose state is still undecided: a shim may be starting. The shell keeps checking.
+    // RENAME: undetermined
     pub unclear: Vec<RunnerKey>,
-    /// Ended and acknowledged; their output is still there.
+    /// Settled epochs whose output is still on disk.
     pub settled: Vec<RunnerKey>,
 }
 
@@ -101,51 +107,56 @@ pub struct Inventory {
 #[derive(Debug)]
 pub struct Core {
     identity: Identity,
-    /// Highest state index seen (P14); its incarnation is the lowest accepted (P1).
+    /// The highest Raft index seen in a node's list of desired runners. It includes the cluster's incarnation, a number that each
+    /// restore raises; lists of a lower incarnation are refused (rule P1).
     seen: Epoch,
-    /// Unknown epochs up to here have been here before and are never started: their directories are gone.
-    floor: Epoch,
-    runners: BTreeMap<RunnerKey, Entry>,
+    /// An unknown epoch up to this index is never started: it has been here before, and its directory was removed.
+    forgotten_up_to: Epoch,
+    runners: BTreeMap<RunnerKey, RunnerEntry>,
     settled: BTreeSet<RunnerKey>,
-    /// Changed since they were last put into a frame.
+    /// The runners whose report has changed since it was last sent.
     dirty: BTreeSet<RunnerKey>,
+    /// The runners whose intent is on disk, in the order in which they will start.
     waiting: VecDeque<RunnerKey>,
+    /// The number of shims that are being started.
     starting: usize,
-    /// The set being received in several frames.
-    partial: Option<desired::Partial>,
+    /// The part received so far of a list of desired runners that spans several frames.
+    partial: Option<desired::PartialSet>,
     lease: Lease,
     disk_full: bool,
-    next_held_ns: u64,
+    next_retry_ns: u64,
     halt: Option<halt::Halt>,
 }
 
 impl Core {
-    /// A core over what the directory holds. Unusable names in it are skipped with a warning.
+    /// Builds a core from the contents of the data directory. Invalid names are skipped with a warning.
     #[must_use]
     pub fn new(identity: Identity, inventory: Inventory) -> Self {
         let mut runners = BTreeMap::new();
         for mut report in inventory.observed {
             match RunnerKey::from_wire(&report.runner, report.epoch.as_ref()) {
                 Ok(key) => {
-                    trim(&mut report);
-                    runners.insert(key, Entry::observed(report));
+                    truncate_texts(&mut report);
+                    runners.insert(key, RunnerEntry::observed(report));
                 }
-                Err(error) => warn!(%error, "a directory names no runner"),
+                Err(error) => {
+                    warn!(%error, "a runner directory has an invalid runner id or epoch and is skipped")
+                }
             }
         }
         for key in inventory.intended {
-            let entry = Entry::new(&key, Phase::Intended, None);
+            let entry = RunnerEntry::new(&key, Phase::IntentRecorded, None);
             runners.entry(key).or_insert(entry);
         }
         let starting = inventory.unclear.len();
         for key in inventory.unclear {
-            let entry = Entry::new(&key, Phase::Starting, None);
+            let entry = RunnerEntry::new(&key, Phase::Starting, None);
             runners.insert(key, entry);
         }
         Self {
             identity,
             seen: inventory.seen,
-            floor: inventory.seen,
+            forgotten_up_to: inventory.seen,
             runners,
             settled: inventory.settled.into_iter().collect(),
             dirty: BTreeSet::new(),
@@ -154,18 +165,18 @@ impl Core {
             partial: None,
             lease: Lease::default(),
             disk_full: false,
-            next_held_ns: 0,
+            next_retry_ns: 0,
             halt: None,
         }
     }
 
-    /// Highest state index seen.
+    /// The highest Raft index seen in a node's list of desired runners.
     #[must_use]
     pub const fn seen(&self) -> Epoch {
         self.seen
     }
 
-    /// Runners that have, or may have, a running shim.
+    /// The number of runners that have, or may have, a running shim.
     #[must_use]
     pub fn live(&self) -> u32 {
         u32::try_from(self.runners.values().filter(|entry| entry.may_run()).count()).unwrap_or(u32::MAX)
@@ -177,7 +188,7 @@ impl Core {
         self.runners.get(key).map(|entry| &entry.report)
     }
 
-    /// Round trip of the last granted renewal, in microseconds; 0 before the first.
+    /// The round-trip time of the last answered lease renewal, in microseconds; 0 before the first.
     #[must_use]
     pub fn last_rtt_us(&self) -> u64 {
         self.lease.last_rtt_us
@@ -202,22 +213,22 @@ impl Core {
         Some(v1::Observed { runners, full: false, seen: Some(self.seen.into()) })
     }
 
-    /// A settled directory was removed: that epoch must stay known as one that has been here.
+    /// Forgets a settled epoch whose directory was removed, while making sure that it is never started again.
     pub fn forget_settled(&mut self, key: &RunnerKey) {
         if self.settled.remove(key) {
-            self.floor = self.floor.max(key.epoch());
+            self.forgotten_up_to = self.forgotten_up_to.max(key.epoch());
         }
     }
 
     /// When [`on_tick`] next has something to do, in ns of CLOCK_BOOTTIME.
     #[must_use]
     pub fn next_tick_ns(&self) -> u64 {
-        let held = self.runners.values().any(|entry| entry.phase == Phase::Held);
-        let held_ns = if held { self.next_held_ns } else { u64::MAX };
-        self.lease.next_ns(!self.runners.is_empty()).min(held_ns)
+        let postponed = self.runners.values().any(|entry| entry.phase == Phase::Postponed);
+        let retry_ns = if postponed { self.next_retry_ns } else { u64::MAX };
+        self.lease.next_ns(!self.runners.is_empty()).min(retry_ns)
     }
 
-    /// Every runner on this host, ended ones until acknowledged. The list must fit in one frame, so if it is too large, all reports are
+    /// The reports about all epochs that are not settled. The list must fit in one frame, so if it is too large, all reports are
     /// shortened.
     fn list(&self) -> Vec<v1::Observation> {
         let mut list: Vec<v1::Observation> =
@@ -228,60 +239,63 @@ impl Core {
         list
     }
 
-    fn mark(&mut self, key: &RunnerKey) {
+    fn mark_dirty(&mut self, key: &RunnerKey) {
         self.dirty.insert(key.clone());
     }
 
-    /// The watermark that may be made durable: below every start that is ordered and has no directory yet.
+    /// The Raft index that may be synced to disk as seen. It stays below every postponed start, so that a restarted agent accepts that
+    /// start again.
     fn durable_seen(&self) -> Epoch {
-        let held = self.runners.iter().filter(|(_, entry)| entry.phase == Phase::Held);
-        let lowest = held.map(|(key, _)| key.epoch().before()).min();
+        let postponed = self.runners.iter().filter(|(_, entry)| entry.phase == Phase::Postponed);
+        let lowest = postponed.map(|(key, _)| key.epoch().before()).min();
         lowest.map_or(self.seen, |lowest| lowest.min(self.seen))
     }
 }
 
-/// Time has passed (`now_ns` of CLOCK_BOOTTIME): renew, report load, resync, retry.
+/// Does the periodic work that is due at `now_ns` of CLOCK_BOOTTIME: renews the lease, reports the load and the full list of runners,
+/// and retries postponed starts.
 pub fn on_tick(core: &mut Core, now_ns: u64, out: &mut Out) {
     lease::on_tick(core, now_ns, out);
-    if now_ns >= core.next_held_ns {
-        core.next_held_ns = now_ns.saturating_add(HELD_RETRY_NS);
+    if now_ns >= core.next_retry_ns {
+        core.next_retry_ns = now_ns.saturating_add(START_RETRY_NS);
         if !core.disk_full {
-            desired::retry_held(core, out);
+            desired::retry_postponed(core, out);
         }
     }
 }
 
-/// The data directory has filled up, or has free space again. While it is full nothing new is started.
+/// Records whether the disk of the data directory is full. While it is full nothing new is started.
 pub fn on_disk(core: &mut Core, full: bool, out: &mut Out) {
     let freed = core.disk_full && !full;
     core.disk_full = full;
     if freed {
-        desired::retry_held(core, out);
+        desired::retry_postponed(core, out);
     }
 }
 
-/// Bounds every text of a report.
-fn trim(report: &mut v1::Observation) {
-    cut(&mut report.reason, TEXT_CHARS_MAX);
+/// Truncates every text of a report.
+fn truncate_texts(report: &mut v1::Observation) {
+    truncate_chars(&mut report.reason, TEXT_CHARS_MAX);
     if let Some(exit) = &mut report.exit {
-        cut(&mut exit.reason, TEXT_CHARS_MAX);
+        truncate_chars(&mut exit.reason, TEXT_CHARS_MAX);
         exit.leftovers.truncate(LEFTOVERS_MAX);
-        exit.leftovers.iter_mut().for_each(|name| cut(name, TEXT_CHARS_MAX));
+        exit.leftovers.iter_mut().for_each(|name| truncate_chars(name, TEXT_CHARS_MAX));
     }
 }
 
-/// Keeps only the fields that decisions need: state, codes, and one leftover, since any leftover blocks a replacement (P15).
+/// Keeps only what the cluster's decisions need: the state, the reason codes, and one leftover process, since any leftover keeps the
+/// cluster from starting a replacement (rule P15).
 fn shorten(report: &mut v1::Observation) {
-    cut(&mut report.reason, CODE_CHARS_MAX);
+    truncate_chars(&mut report.reason, CODE_CHARS_MAX);
     if let Some(exit) = &mut report.exit {
-        cut(&mut exit.reason, CODE_CHARS_MAX);
+        truncate_chars(&mut exit.reason, CODE_CHARS_MAX);
         exit.detail.clear();
         exit.leftovers.truncate(1);
-        exit.leftovers.iter_mut().for_each(|name| cut(name, CODE_CHARS_MAX));
+        exit.leftovers.iter_mut().for_each(|name| truncate_chars(name, CODE_CHARS_MAX));
     }
 }
 
-fn cut(text: &mut String, chars: usize) {
+fn truncate_chars(text: &mut String, chars: usize) {
     if let Some((at, _)) = text.char_indices().nth(chars) {
         text.truncate(at);
     }

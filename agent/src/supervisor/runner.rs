@@ -1,56 +1,60 @@
-//! Handles the events of runners on this host.
+//! Updates the supervisor's state ([`Core`]) with the events that the I/O layer reports about runners, and with the cluster's
+//! acknowledgements of reports.
+//!
+//! The agent first records a *start intent* (the runner's directory on disk) and then spawns the *shim*, the process that owns the
+//! runner's terminal. Each report has a revision number, `rev`. A runner is *settled* once the cluster has acknowledged its end.
 
 use stratavore_proto::v1;
 use tracing::{info, warn};
 
 use super::desired::{REASON_DISK_FULL, settle, start_waiting};
 use super::effect::{Effect, RunnerEvent};
-use super::entry::{Entry, Phase, is_final};
+use super::entry::{Phase, RunnerEntry, is_final};
 use super::halt::{self, execute_stop};
-use super::{Core, Out, deadline, trim};
+use super::{Core, Out, deadline, truncate_texts};
 use crate::epoch::RunnerKey;
 
-/// Starts that may fail for want of processes or files before the launch counts as failed: 5 over 10 s.
+/// How often a start may fail for lack of processes or files before the launch counts as failed. Attempts are 2 s apart.
 const START_ATTEMPTS_MAX: u32 = 5;
 
-/// The shell learnt something about one runner. Late and repeated events change nothing.
+/// Handles an event about one runner. Late and repeated events change nothing.
 pub fn on_runner(core: &mut Core, key: &RunnerKey, event: RunnerEvent, out: &mut Out) {
     match event {
-        RunnerEvent::Intended => on_intended(core, key, out),
-        RunnerEvent::IntentFailed { cause } => hold(core, key, Phase::Intending, &cause),
+        RunnerEvent::Intended => on_intent_recorded(core, key, out),
+        RunnerEvent::IntentFailed { cause } => postpone(core, key, Phase::RecordingIntent, &cause),
         RunnerEvent::Observed(report) | RunnerEvent::Concluded(report) => on_observed(core, key, report, out),
         RunnerEvent::Readopted(report) => {
-            // The order to stop may have died with the connection to the shim; it is idempotent.
+            // A stop request may have been lost with the connection to the shim. Sending it again is harmless.
             if let Some(entry) = core.runners.get_mut(key) {
                 entry.stop_sent = None;
             }
             on_observed(core, key, report, out);
         }
-        RunnerEvent::Leased(held) => deadline::on_leased(core, key, held, out),
+        RunnerEvent::Leased(lease) => deadline::on_shim_lease(core, key, lease, out),
         RunnerEvent::StartDeferred { cause } => on_deferred(core, key, &cause, out),
-        RunnerEvent::Recalled(report) => on_recalled(core, key, report),
+        RunnerEvent::Recalled(report) => on_exit_reread(core, key, report),
     }
     halt::finish_when_done(core, out);
 }
 
-fn on_intended(core: &mut Core, key: &RunnerKey, out: &mut Out) {
-    let Some(entry) = core.runners.get_mut(key).filter(|entry| entry.phase == Phase::Intending) else {
+fn on_intent_recorded(core: &mut Core, key: &RunnerKey, out: &mut Out) {
+    let Some(entry) = core.runners.get_mut(key).filter(|entry| entry.phase == Phase::RecordingIntent) else {
         return;
     };
-    entry.phase = Phase::Intended;
+    entry.phase = Phase::IntentRecorded;
     core.waiting.push_back(key.clone());
     start_waiting(core, out);
 }
 
-/// Holds a start that cannot be executed now, reports why, and retries on a tick.
-fn hold(core: &mut Core, key: &RunnerKey, from: Phase, cause: &str) {
+/// Postpones a start that is in phase `from`, and reports why. A later tick retries it.
+fn postpone(core: &mut Core, key: &RunnerKey, from: Phase, cause: &str) {
     let Some(entry) = core.runners.get_mut(key).filter(|entry| entry.phase == from) else { return };
     warn!(runner = %key, cause, "the start is postponed and will be retried");
-    entry.phase = Phase::Held;
+    entry.phase = Phase::Postponed;
     if entry.report.reason != cause {
         cause.clone_into(&mut entry.report.reason);
-        trim(&mut entry.report);
-        core.mark(key);
+        truncate_texts(&mut entry.report);
+        core.mark_dirty(key);
     }
 }
 
@@ -60,20 +64,21 @@ fn on_deferred(core: &mut Core, key: &RunnerKey, cause: &str, out: &mut Out) {
         return;
     }
     core.starting -= 1;
-    hold(core, key, Phase::Starting, cause);
+    postpone(core, key, Phase::Starting, cause);
     give_up_after_attempts(core, key, cause, out);
     execute_stop(core, key, out);
     start_waiting(core, out);
 }
 
-/// Lack of space may end at any time; any other persistent cause is reported to the user who launched the runner.
+/// Fails the launch after too many attempts, so that its user sees the cause. A full disk does not count, since space may be freed at
+/// any time.
 fn give_up_after_attempts(core: &mut Core, key: &RunnerKey, cause: &str, out: &mut Out) {
     let Some(entry) = core.runners.get_mut(key).filter(|_| !cause.starts_with(REASON_DISK_FULL)) else {
         return;
     };
     entry.attempts += 1;
     if entry.attempts >= START_ATTEMPTS_MAX {
-        entry.phase = Phase::Concluding;
+        entry.phase = Phase::EndingUnstarted;
         let reason = format!("start_failed: {cause}");
         out.push(Effect::Conclude { key: key.clone(), state: v1::RunnerState::Failed, reason });
     }
@@ -84,16 +89,16 @@ fn on_observed(core: &mut Core, key: &RunnerKey, mut report: v1::Observation, ou
     if entry.phase == Phase::Ended || report.rev < entry.report.rev {
         return;
     }
-    trim(&mut report);
-    let news = report.rev != entry.report.rev || report.state != entry.report.state;
+    truncate_texts(&mut report);
+    let changed = report.rev != entry.report.rev || report.state != entry.report.state;
     let was_starting = entry.phase == Phase::Starting;
     let ended = is_final(&report);
     entry.phase = if ended { Phase::Ended } else { Phase::Live };
     entry.report = report;
     entry.start = None;
-    deadline::note_running(entry);
-    if news {
-        core.mark(key);
+    deadline::record_first_running(entry);
+    if changed {
+        core.mark_dirty(key);
     }
     if was_starting {
         core.starting -= 1;
@@ -106,16 +111,16 @@ fn on_observed(core: &mut Core, key: &RunnerKey, mut report: v1::Observation, ou
     }
 }
 
-fn on_recalled(core: &mut Core, key: &RunnerKey, mut report: v1::Observation) {
+fn on_exit_reread(core: &mut Core, key: &RunnerKey, mut report: v1::Observation) {
     if !is_final(&report) || !core.settled.remove(key) {
         return;
     }
-    trim(&mut report);
-    core.runners.insert(key.clone(), Entry::observed(report));
-    core.mark(key);
+    truncate_texts(&mut report);
+    core.runners.insert(key.clone(), RunnerEntry::observed(report));
+    core.mark_dirty(key);
 }
 
-/// The cluster has committed reports up to `rev`; an end is forgotten only now.
+/// Handles the cluster's acknowledgement of the reports up to `rev`. Only this removes an ended runner from memory.
 pub(super) fn on_ack(core: &mut Core, key: &RunnerKey, rev: u64, out: &mut Out) {
     if let Some(entry) = core.runners.get_mut(key) {
         entry.acked_rev = entry.acked_rev.max(rev);

@@ -1,10 +1,16 @@
-//! A host and a cluster in memory, for the core's tests: directories, shims, a gateway, crashes and power cuts.
+//! An in-memory host and cluster for the tests of the supervisor ([`Core`]). It simulates runner directories, a node, agent crashes and
+//! power cuts.
+//!
+//! An *epoch* is one start of a runner. A *desired set* is a node's list of the runners that should run or stop on this host; each item
+//! is an *order*. The agent opens each connection with a *hello* message, and the node accepts it with a *welcome*. The agent renews
+//! the host's lease periodically, and the leader answers each renewal with a *grant*. The host's *seen* index is the highest Raft index
+//! of a desired set that it has applied.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use stratavore_proto::v1;
-use stratavore_proto::v1::agent_message::Message as Up;
-use stratavore_proto::v1::node_message::Message as Down;
+use stratavore_proto::v1::agent_message::Message as ToNode;
+use stratavore_proto::v1::node_message::Message as FromNode;
 
 use super::entry::is_final;
 use super::{
@@ -13,7 +19,7 @@ use super::{
 };
 use crate::epoch::{Epoch, RunnerKey};
 
-/// What a directory holds.
+/// The contents of a runner's directory.
 #[derive(Debug, Clone)]
 pub(super) enum Dir {
     Empty,
@@ -27,7 +33,7 @@ pub(super) struct Placed {
     pub(super) want: v1::Want,
     pub(super) force: bool,
     pub(super) ended: Option<v1::Observation>,
-    /// The host's list proved it absent (P14).
+    /// The host had seen the placement and did not list the epoch in its hello (rule P14 in docs/protocol.md).
     pub(super) absent: bool,
 }
 
@@ -37,11 +43,11 @@ pub(super) struct World {
     pub(super) effects: VecDeque<Effect>,
     pub(super) dirs: BTreeMap<RunnerKey, Dir>,
     pub(super) durable_seen: Epoch,
-    /// Ordered, but without directory, as the ledger remembers it.
+    /// The starts whose directory could not be created.
     missing: BTreeSet<RunnerKey>,
     pub(super) disk_full: bool,
-    /// Starts fail with this until cleared.
-    pub(super) defer: Option<String>,
+    /// While this is set, starts fail with it as their cause.
+    pub(super) start_failure: Option<String>,
     /// How often the command of each epoch was executed.
     pub(super) executed: BTreeMap<RunnerKey, u32>,
     pub(super) cluster: BTreeMap<RunnerKey, Placed>,
@@ -51,7 +57,7 @@ pub(super) struct World {
     pub(super) connection: u64,
     pub(super) finished: Option<Finish>,
     pub(super) now_ns: u64,
-    /// An older desired set that a lagging gateway may still send.
+    /// An older desired set that a lagging node may still send.
     pub(super) stale: Option<v1::Desired>,
     pub(super) power_was_cut: bool,
 }
@@ -80,7 +86,7 @@ impl World {
             durable_seen: Epoch::default(),
             missing: BTreeSet::new(),
             disk_full: false,
-            defer: None,
+            start_failure: None,
             executed: BTreeMap::new(),
             cluster: BTreeMap::new(),
             index: 0,
@@ -101,7 +107,7 @@ impl World {
         self.core.check();
     }
 
-    // What people and the cluster do.
+    // Actions of users and of the cluster.
 
     pub(super) fn launch(&mut self) -> RunnerKey {
         self.index += 1;
@@ -120,21 +126,21 @@ impl World {
     }
 
     pub(super) fn desired(&self, full: bool) -> v1::Desired {
-        let open = self.cluster.iter().filter(|(_, placed)| placed.ended.is_none());
-        let runners = open.map(|(key, placed)| order(key, placed)).collect();
-        v1::Desired { index: Some(self.at().into()), full, runners, more: false }
+        let unended = self.cluster.iter().filter(|(_, placed)| placed.ended.is_none());
+        let runners = unended.map(|(key, placed)| order(key, placed)).collect();
+        v1::Desired { index: Some(self.position().into()), full, runners, more: false }
     }
 
-    pub(super) fn at(&self) -> Epoch {
+    pub(super) fn position(&self) -> Epoch {
         Epoch::new(self.incarnation, self.index)
     }
 
-    /// Connects: hello up, welcome with the full set down.
+    /// Connects: the agent sends its hello, and the node answers with a welcome that holds the full desired set.
     pub(super) fn connect(&mut self) {
         self.connection += 1;
         let hello = self.core.hello(self.connection);
-        self.take_list(&hello);
-        self.take_reports(&hello.runners);
+        self.mark_absent(&hello);
+        self.record_ends(&hello.runners);
         let welcome = v1::Welcome {
             protocol: 1,
             incarnation: self.incarnation,
@@ -154,8 +160,8 @@ impl World {
         self.input(|core, out| on_link(core, LinkEvent::Down, 0, out));
     }
 
-    /// P14 as the leader applies it: absence counts up to what the list had seen.
-    fn take_list(&mut self, hello: &v1::Hello) {
+    /// Marks the epochs that the hello does not list as absent, as the leader does: only those up to the host's seen index (rule P14).
+    fn mark_absent(&mut self, hello: &v1::Hello) {
         let seen = Epoch::from(hello.seen.as_ref().unwrap());
         let listed: BTreeSet<RunnerKey> = hello
             .runners
@@ -169,7 +175,7 @@ impl World {
         }
     }
 
-    fn take_reports(&mut self, reports: &[v1::Observation]) {
+    fn record_ends(&mut self, reports: &[v1::Observation]) {
         for report in reports.iter().filter(|report| is_final(report)) {
             let key = RunnerKey::from_wire(&report.runner, report.epoch.as_ref()).unwrap();
             if let Some(placed) = self.cluster.get_mut(&key) {
@@ -190,19 +196,19 @@ impl World {
                 rev: end.rev,
             })
             .collect();
-        self.deliver(Down::ObservedAck(v1::ObservedAck { runners }));
+        self.deliver(FromNode::ObservedAck(v1::ObservedAck { runners }));
     }
 
-    /// Answers the newest renewal in flight, as a leader does.
+    /// Makes the agent send a renewal, and grants it.
     pub(super) fn grant(&mut self) {
         let now_ns = self.now_ns;
         let renewal = self.core.renewal(now_ns).filter(|_| self.linked);
         if let Some(renewal) = renewal {
-            self.deliver(Down::Grant(v1::Grant { renewal: Some(renewal), ..Default::default() }));
+            self.deliver(FromNode::Grant(v1::Grant { renewal: Some(renewal), ..Default::default() }));
         }
     }
 
-    pub(super) fn deliver(&mut self, message: Down) {
+    pub(super) fn deliver(&mut self, message: FromNode) {
         if self.linked {
             let now_ns = self.now_ns;
             self.input(|core, out| on_message(core, message, now_ns, out));
@@ -215,12 +221,12 @@ impl World {
             return;
         }
         while let Some(observed) = self.core.take_observed() {
-            self.take_reports(&observed.runners);
+            self.record_ends(&observed.runners);
         }
         self.acknowledge();
     }
 
-    // What the host does.
+    // Events on the host.
 
     pub(super) fn tick(&mut self, ns: u64) {
         self.now_ns += ns;
@@ -247,12 +253,12 @@ impl World {
         self.input(|core, out| on_runner(core, key, RunnerEvent::Observed(report), out));
     }
 
-    /// `kill -9` of the agent: what is not in a directory is gone.
+    /// Simulates `kill -9` and a restart of the agent: only the state on disk survives.
     pub(super) fn crash(&mut self) {
         self.effects.clear();
         self.missing.clear();
         self.linked = false;
-        self.defer = None;
+        self.start_failure = None;
         let mut inventory = Inventory { seen: self.durable_seen, ..Inventory::default() };
         for (key, dir) in &self.dirs {
             match dir {
@@ -288,7 +294,7 @@ impl World {
     pub(super) fn step(&mut self) -> bool {
         let Some(effect) = self.effects.pop_front() else { return false };
         match effect {
-            Effect::Intend { keys, seen } => self.intend(keys, seen, true),
+            Effect::Intend { keys, seen } => self.record_intents(keys, seen, true),
             Effect::Spawn { key, .. } => self.spawn(&key),
             Effect::Stop { key, reason, .. } => self.exit(&key, &reason),
             Effect::Conclude { key, state, reason } => {
@@ -315,13 +321,13 @@ impl World {
                 }
             }
             Effect::Send(message) => match *message {
-                Up::Observed(full) => {
-                    self.take_reports(&full.runners);
+                ToNode::Observed(full) => {
+                    self.record_ends(&full.runners);
                     self.acknowledge();
                 }
-                Up::Renewal(renewal) => {
+                ToNode::Renewal(renewal) => {
                     let grant = v1::Grant { renewal: Some(renewal), ..Default::default() };
-                    self.deliver(Down::Grant(grant));
+                    self.deliver(FromNode::Grant(grant));
                 }
                 _ => {}
             },
@@ -331,8 +337,9 @@ impl World {
         true
     }
 
-    /// The ledger's promise; `synced` false is a crash between the directories and the index.
-    pub(super) fn intend(&mut self, keys: Vec<RunnerKey>, seen: Epoch, synced: bool) {
+    /// Creates the runners' directories and then syncs the seen index, as `crate::ledger` does. With `synced` false it stops between
+    /// the two steps, as in a crash.
+    pub(super) fn record_intents(&mut self, keys: Vec<RunnerKey>, seen: Epoch, synced: bool) {
         for key in &keys {
             if self.disk_full {
                 self.missing.insert(key.clone());
@@ -358,7 +365,7 @@ impl World {
     }
 
     fn spawn(&mut self, key: &RunnerKey) {
-        if let Some(cause) = self.defer.clone() {
+        if let Some(cause) = self.start_failure.clone() {
             return self.input(|core, out| on_runner(core, key, RunnerEvent::StartDeferred { cause }, out));
         }
         assert!(
@@ -374,9 +381,9 @@ impl World {
     }
 
     /// Runs without faults until nothing changes.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn converge(&mut self) {
         self.set_disk(false);
-        self.defer = None;
+        self.start_failure = None;
         if !self.linked {
             self.connect();
         }
@@ -385,7 +392,7 @@ impl World {
             while self.step() {}
             self.exchange();
             let full = self.desired(true);
-            self.deliver(Down::Desired(full));
+            self.deliver(FromNode::Desired(full));
             while self.step() {}
             self.exchange();
             while self.step() {}
@@ -410,13 +417,13 @@ fn order(key: &RunnerKey, placed: &Placed) -> v1::DesiredRunner {
 }
 
 impl Core {
-    /// What must hold between any two inputs.
+    /// Asserts the invariants that must hold between any two inputs.
     pub(super) fn check(&self) {
         use super::entry::Phase;
         let starting = self.runners.values().filter(|entry| entry.phase == Phase::Starting).count();
         assert_eq!(self.starting, starting, "start slots leak");
         for (key, entry) in &self.runners {
-            assert!(!self.settled.contains(key), "{key} is settled and not");
+            assert!(!self.settled.contains(key), "{key} is settled but still has an entry");
             assert_eq!(is_final(&entry.report), entry.phase == Phase::Ended, "{key}: {entry:?}");
         }
     }

@@ -1,4 +1,5 @@
-//! One leaf of the v2 hierarchy per runner. Needs no controllers: an empty v2 mount beside v1 ones is enough to kill.
+//! Manages a runner's *leaf*: the cgroup v2 directory that contains all of its processes, so that they can be killed or frozen
+//! together. This needs no controllers, so it also works where v2 is mounted without any beside a v1 hierarchy.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -6,7 +7,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-/// A leaf and the handles on it; they stay valid whatever happens to the mount.
+/// A leaf and open handles to it, which stay valid even if the cgroup file system is unmounted.
 #[derive(Debug)]
 pub struct Leaf {
     path: PathBuf,
@@ -34,13 +35,13 @@ impl Leaf {
         Ok(Self { path: path.into(), dir, kill })
     }
 
-    /// Its directory, for a clone that starts inside it.
+    /// The leaf's directory, for starting a process inside it with `clone3`.
     #[must_use]
     pub fn dir(&self) -> BorrowedFd<'_> {
         self.dir.as_fd()
     }
 
-    /// `cgroup.kill`.
+    /// The leaf's open `cgroup.kill` file.
     #[must_use]
     pub fn kill_fd(&self) -> BorrowedFd<'_> {
         self.kill.as_fd()
@@ -54,7 +55,7 @@ impl Leaf {
 
     /// Lets frozen processes run again.
     pub fn thaw(&self) {
-        // Missing before Linux 5.2; then nothing was frozen either.
+        // An error is ignored: a kernel that cannot thaw has not frozen anything either.
         drop(self.freeze(false));
     }
 
@@ -62,9 +63,9 @@ impl Leaf {
     ///
     /// # Errors
     /// Where the kernel cannot do that.
-    pub fn freeze(&self, still: bool) -> io::Result<()> {
+    pub fn freeze(&self, frozen: bool) -> io::Result<()> {
         let mut freeze = OpenOptions::new().write(true).open(self.path.join("cgroup.freeze"))?;
-        freeze.write_all(if still { b"1" } else { b"0" })
+        freeze.write_all(if frozen { b"1" } else { b"0" })
     }
 
     /// Processes in the leaf now.
@@ -81,7 +82,7 @@ impl Leaf {
 }
 
 fn remove_tree(path: &Path) {
-    // Most runners make nothing below it.
+    // Most runners create no child cgroups.
     if std::fs::remove_dir(path).is_ok() {
         return;
     }

@@ -1,5 +1,5 @@
-//! Finds every descendant of a process. A subreaper's descendants cannot escape: an orphan becomes its child. So repeating the search
-//! until it finds nothing finds every one.
+//! Finds every descendant of a process through /proc. If that process is a subreaper, no descendant can escape, because an orphan
+//! becomes its child. So killing what is found and searching again, until nothing is found, kills them all.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -32,7 +32,7 @@ fn children(pid: i32) -> Vec<i32> {
     found
 }
 
-/// For kernels without `children` files: the whole process table.
+/// Finds the descendants by scanning all processes, for kernels without `children` files.
 fn by_scan(root: i32) -> Vec<i32> {
     let mut by_parent: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
     for pid in all() {
@@ -56,7 +56,7 @@ pub fn all() -> Vec<i32> {
     entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }
 
-/// Sends one signal to each; those that are gone already are no error.
+/// Sends `signal` to each process, ignoring those that have exited.
 pub fn signal_all(pids: &[i32], signal: Signal) {
     for pid in pids.iter().filter_map(|pid| Pid::from_raw(*pid)) {
         kill_process(pid, signal).ok();
@@ -102,8 +102,9 @@ impl Stat {
     }
 }
 
-/// `pid name` of the processes that are still alive, for the exit record.
+/// Describes each of `pids` that is still alive as `PID NAME`.
 #[must_use]
+// RENAME: describe_living
 pub fn named(pids: &[i32]) -> Vec<String> {
     let living = |pid: &i32| Stat::read(*pid).filter(Stat::alive).map(|stat| format!("{pid} {}", stat.name));
     pids.iter().filter_map(living).collect()
@@ -114,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_may_look_like_fields() {
+    fn a_process_name_with_parentheses_and_spaces_is_parsed() {
         let stat =
             Stat::parse("42 (a) b (c)) S 7 42 43 0 -1 4194304 1 0 0 0 1 2 0 0 20 0 1 0 98765 1 1").unwrap();
         assert_eq!(
@@ -125,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn both_ways_find_a_grandchild() {
+    fn both_search_methods_find_a_grandchild() {
         let mut child = std::process::Command::new("sh").args(["-c", "sleep 60 & wait"]).spawn().unwrap();
         let root = i32::try_from(std::process::id()).unwrap();
         let shell = i32::try_from(child.id()).unwrap();

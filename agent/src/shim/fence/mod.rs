@@ -1,12 +1,13 @@
-//! Keeps a runner's processes together, so that all of them can be found and ended.
+//! A *fence* keeps a runner's processes together, so that all of them can be found and killed. The runner's *shim*, the process that
+//! owns its terminal, sets it up. There are three kinds:
 //!
-//! | fence | finds and kills all | dies with the shim |
+//! | fence | how all processes are killed | how they die when the shim dies (rule P11 in docs/protocol.md) |
 //! |---|---|---|
-//! | `cgroup` | `cgroup.kill` on a v2 leaf, works without controllers | a guardian process writes `cgroup.kill` |
-//! | `pidns` | killing the namespace's init | init has PDEATHSIG on the shim (P11) |
-//! | `weak` | subreaper: every orphan of the tree becomes a child of the shim | no |
+//! | `cgroup` | by `cgroup.kill` in the runner's own cgroup v2, its *leaf* | the shim's parent process writes `cgroup.kill` |
+//! | `pidns` | by killing pid 1 of the runner's PID namespace | pid 1 has SIGKILL as its parent-death signal |
+//! | `weak` | one by one; the shim is a subreaper, so it finds every descendant | they do not |
 //!
-//! The sweep of the subreaper works under every fence, and runs under every fence: a process may leave its cgroup.
+//! The shim also kills its descendants one by one under the other two kinds, because a process may leave its cgroup.
 
 pub mod cgroup;
 pub mod descendants;
@@ -18,7 +19,7 @@ use std::path::Path;
 use super::wire::FenceOrder;
 use cgroup::Leaf;
 
-/// How a tree is fenced; the name is what observations carry.
+/// The kind of a fence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Cgroup,
@@ -42,48 +43,51 @@ impl Kind {
 #[derive(Debug)]
 pub struct Fence {
     pub leaf: Option<Leaf>,
-    /// v1 directories of this runner, to be removed at the end.
-    joined: Vec<String>,
+    /// The runner's cgroup v1 directories, which are removed at the end.
+    v1_dirs: Vec<String>,
+    /// The path of the file that counts OOM kills.
     oom_counter: String,
     /// The OOM counter's value at the start, if it counts the kills of others too.
     shared_oom_kills: Option<u64>,
 }
 
 impl Fence {
-    /// Makes the leaf and the limits. A leaf that cannot be made is no error, a limit that cannot be set is: the
-    /// command would run without what was asked for.
+    /// Creates the leaf and sets the resource limits. If the leaf cannot be created, another kind of fence is used. If a limit cannot
+    /// be set, that is an error, because the command would run without it.
     ///
     /// # Errors
-    /// The control file that refused its value, by name.
+    /// When a cgroup file cannot be written; the error names it.
     pub fn prepare(order: &FenceOrder) -> io::Result<Self> {
         let leaf = if order.cgroup.is_empty() { None } else { Leaf::create(Path::new(&order.cgroup)).ok() };
-        let named = |path: &str, error: io::Error| io::Error::new(error.kind(), format!("{path}: {error}"));
+        let with_path =
+            |path: &str, error: io::Error| io::Error::new(error.kind(), format!("{path}: {error}"));
         for dir in &order.join {
-            std::fs::create_dir_all(dir).map_err(|error| named(dir, error))?;
+            std::fs::create_dir_all(dir).map_err(|error| with_path(dir, error))?;
         }
         for limit in &order.limits {
-            std::fs::write(&limit.path, &limit.value).map_err(|error| named(&limit.path, error))?;
+            std::fs::write(&limit.path, &limit.value).map_err(|error| with_path(&limit.path, error))?;
         }
         let is_shared = order.oom_counter.is_empty();
         let oom_counter = if is_shared { &order.shared_oom_counter } else { &order.oom_counter }.clone();
         let shared_oom_kills = is_shared.then(|| oom_kills(&oom_counter));
-        Ok(Self { leaf, joined: order.join.clone(), oom_counter, shared_oom_kills })
+        Ok(Self { leaf, v1_dirs: order.join.clone(), oom_counter, shared_oom_kills })
     }
 
-    /// Whether the kernel has OOM-killed a process of this runner. A shared counter is evidence only for a command that `was_killed`.
+    /// Whether the kernel has OOM-killed a process of this runner. A counter that is shared with other processes is trusted only if the
+    /// command died of SIGKILL (`was_killed`).
     #[must_use]
     pub fn oom_killed(&self, was_killed: bool) -> bool {
         (was_killed || self.shared_oom_kills.is_none())
             && oom_kills(&self.oom_counter) > self.shared_oom_kills.unwrap_or(0)
     }
 
-    /// Removes what was made; the tree must be gone.
+    /// Removes the runner's cgroups. Its processes must have exited.
     pub fn remove(&self) {
         if let Some(leaf) = &self.leaf {
             leaf.remove();
         }
-        for dir in &self.joined {
-            // A leftover process keeps it; it is named in the exit record, so the directory says nothing new.
+        for dir in &self.v1_dirs {
+            // This fails only if a process survived, and the exit record already names that process.
             drop(std::fs::remove_dir(dir));
         }
     }

@@ -1,4 +1,5 @@
-//! The command's last steps between fork and exec, and the init of its PID namespace.
+//! The code that runs between fork and exec of a runner's command. The parent is the *shim*, the process that owns the runner's
+//! terminal. If the runner gets a PID namespace, the forked child becomes its *init* (pid 1) and forks the command in turn.
 
 use std::ffi::{CStr, CString, c_char};
 use std::io;
@@ -7,7 +8,7 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 use rustix::process::Pid;
 
 use super::{Side, close_all_but, exit_now, fork, set_name, side, wait_with};
-use crate::shim::ended::Waited;
+use crate::shim::ended::WaitResult;
 use crate::shim::failure::StartStep;
 
 /// Highest signal number, real-time ones included.
@@ -27,18 +28,18 @@ pub(crate) enum Namespaces {
 /// Everything a command needs, made before the fork.
 #[derive(Debug)]
 pub(crate) struct Child<'a> {
-    /// Programs to try in order (the PATH search is done already).
+    /// The paths to try to execute, in order: the candidates from PATH.
     pub(crate) programs: Vec<CString>,
     pub(crate) argv: Vec<CString>,
     pub(crate) env: Vec<CString>,
     pub(crate) workdir: CString,
     /// What becomes stdin, stdout and stderr.
     pub(crate) stdio: [BorrowedFd<'a>; 3],
-    /// stdin is a terminal that becomes the controlling one.
+    /// Whether stdin is a terminal, which then becomes the controlling terminal.
     pub(crate) tty: bool,
-    /// The command waits for one byte here before it execs; end of file means the shim died.
+    /// A pipe on which the child waits for one byte from the shim before it execs. End of file means that the shim died.
     pub(crate) gate: BorrowedFd<'a>,
-    /// Where a failed exec is reported; closed by a successful one.
+    /// A pipe on which a failure is reported; a successful exec closes it.
     pub(crate) report: BorrowedFd<'a>,
     /// Where the init of a PID namespace reports the command's end.
     pub(crate) init_report: Option<BorrowedFd<'a>>,
@@ -60,7 +61,7 @@ impl Child<'_> {
     pub(crate) fn spawn(&self) -> io::Result<Pid> {
         let argv = pointers(&self.argv);
         let env = pointers(&self.env);
-        // What execvp does with a script that has no interpreter line.
+        // A script without a `#!` line is run by /bin/sh, as execvp does. `exec` fills in the script's path.
         let mut script: Vec<*const c_char> = vec![c"/bin/sh".as_ptr(), std::ptr::null()];
         script.extend(argv.iter().skip(1));
         let pid = self.clone3()?;
@@ -77,8 +78,8 @@ impl Child<'_> {
         }
     }
 
-    /// A fork that starts inside its cgroup and namespaces: moving a running process into a cgroup afterwards waits for an RCU grace
-    /// period, this does not.
+    /// Forks a child that starts inside its cgroup and namespaces. Moving it into the cgroup afterwards would wait for an RCU grace
+    /// period in the kernel.
     fn clone3(&self) -> io::Result<i64> {
         let flags = match self.namespaces {
             Namespaces::Shared => 0,
@@ -96,7 +97,7 @@ impl Child<'_> {
             arguments.flags = flags;
             arguments.exit_signal = u64::try_from(libc::SIGCHLD).unwrap_or(0);
             let pid = libc::syscall(libc::SYS_clone3, &raw const arguments, size_of::<libc::clone_args>());
-            // Containers' seccomp filters know no clone3; without flags a fork is the same.
+            // The seccomp filters of some containers block clone3. Without flags a plain fork does the same.
             if pid < 0 && flags == 0 && io::Error::last_os_error().raw_os_error() == Some(libc::ENOSYS) {
                 return Ok(i64::from(libc::fork()));
             }
@@ -104,7 +105,7 @@ impl Child<'_> {
         }
     }
 
-    /// The command's own steps; returns only when one failed.
+    /// Sets up the process and executes the command. Returns only on failure, with the failed step and its errno.
     fn command(
         &self,
         argv: &[*const c_char],
@@ -118,7 +119,7 @@ impl Child<'_> {
                 libc::write(procs.as_raw_fd(), c"0".as_ptr().cast(), 1);
             }
             if let Some(value) = &self.oom_score_adj {
-                // Cannot fail upwards: raising the value is always allowed.
+                // An error is ignored; raising the value, the usual case, is always allowed.
                 write_file(c"/proc/self/oom_score_adj", value).ok();
             }
             libc::setsid();
@@ -132,13 +133,13 @@ impl Child<'_> {
             }
             restore_signals();
             libc::prctl(libc::PR_SET_THP_DISABLE, 0, 0, 0, 0);
-            if !self.pass_gate() {
+            if !self.wait_for_gate() {
                 exit_now(127);
             }
             libc::syscall(libc::SYS_close_range, 3u32, u32::MAX, libc::CLOSE_RANGE_CLOEXEC);
             if let Some(uid) = self.uid
                 && let Err(errno) =
-                    crate::account::hand_over(&self.stdio, uid).and_then(|()| crate::account::enter(uid))
+                    crate::account::chown_stdio(&self.stdio, uid).and_then(|()| crate::account::enter(uid))
             {
                 return (StartStep::Account, errno.raw_os_error());
             }
@@ -179,8 +180,8 @@ impl Child<'_> {
         best
     }
 
-    /// True when the shim opened the gate, false when it died.
-    fn pass_gate(&self) -> bool {
+    /// Waits on the `gate` pipe. Returns true when the shim allows the exec, and false when it has died.
+    fn wait_for_gate(&self) -> bool {
         let mut byte = 0u8;
         loop {
             // SAFETY: reads one byte into a local.
@@ -191,8 +192,8 @@ impl Child<'_> {
         }
     }
 
-    /// Pid 1 of the namespace: dies with the shim, reaps orphans, reports the command's end, and exits with the last process. Never the
-    /// user's command itself, which as pid 1 would ignore TERM.
+    /// Runs as pid 1 of the namespace: dies with the shim, reaps orphans, reports the command's exit, and exits after the last process.
+    /// The command itself must not be pid 1, because the kernel would not deliver SIGTERM to it.
     fn init(
         &self,
         argv: &[*const c_char],
@@ -212,15 +213,15 @@ impl Child<'_> {
         close_all_but(&[report.as_raw_fd()]);
         loop {
             match wait_with(0) {
-                Waited::Ended(pid, ended) if pid == command => {
+                WaitResult::Ended(pid, ended) if pid == command => {
                     let bytes = ended.report();
                     // SAFETY: writes from a local buffer; a pipe takes 32 bytes at once.
                     unsafe {
                         libc::write(report.as_raw_fd(), bytes.as_ptr().cast(), bytes.len());
                     }
                 }
-                Waited::NoChildren => exit_now(0),
-                Waited::Ended(..) | Waited::Nothing => {}
+                WaitResult::NoChildren => exit_now(0),
+                WaitResult::Ended(..) | WaitResult::Nothing => {}
             }
         }
     }
@@ -237,14 +238,14 @@ impl Child<'_> {
                 write_file(c"/proc/self/gid_map", &self.maps.1)?;
             }
             let none = std::ptr::null();
-            // Mounts of the host still arrive here; ours stay here.
+            // New mounts on the host still appear in this namespace, but ours do not appear on the host.
             let private = libc::MS_REC | libc::MS_SLAVE;
             if libc::mount(none, c"/".as_ptr(), none, private, none.cast()) < 0 {
                 return Err(errno());
             }
-            let hidden = libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
+            let proc_flags = libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
             let proc = c"proc".as_ptr();
-            if libc::mount(proc, c"/proc".as_ptr(), proc, hidden, none.cast()) < 0 {
+            if libc::mount(proc, c"/proc".as_ptr(), proc, proc_flags, none.cast()) < 0 {
                 return Err(errno());
             }
         }
@@ -261,7 +262,7 @@ impl Child<'_> {
     }
 }
 
-/// Since Linux 5.7; its value does not fit the type `libc` gives the other flags.
+/// A flag of clone3 since Linux 5.7. It is defined here because its value does not fit the type that `libc` gives the other flags.
 const CLONE_INTO_CGROUP: u64 = 0x2_0000_0000;
 
 fn pointers(strings: &[CString]) -> Vec<*const c_char> {
@@ -272,10 +273,10 @@ fn errno() -> i32 {
     io::Error::last_os_error().raw_os_error().unwrap_or(0)
 }
 
-/// Default dispositions and an empty mask, as a program expects them. By system call: the C library hides the two
-/// signals it uses itself, and a parent may have left them ignored.
+/// Resets all signal dispositions and the signal mask, as a new program expects. This uses raw system calls, because the C library
+/// hides the two signals that it uses itself, and a parent may have left them ignored.
 fn restore_signals() {
-    // handler SIG_DFL, flags, restorer, mask: all zero, in the kernel's own layout.
+    // The kernel's `struct sigaction` (handler, flags, restorer, mask), all zero, which means SIG_DFL.
     let default = [0usize; 4];
     let empty = 0u64;
     // SAFETY: changes dispositions and the mask of this process only; both structures outlive the calls.

@@ -1,4 +1,5 @@
-//! The only module with `unsafe`: forking, the child's last steps before exec, waiting with resource usage, signalfd.
+//! Low-level process operations for the *shim*, the process that owns one runner's terminal: forking, timers, signals, and waiting with
+//! resource usage. This is the only module that uses `unsafe`.
 //!
 //! Safe wrappers for these do not exist in `rustix`, because what a process may do between fork and exec depends on
 //! the whole program. Here that is simple: the shim has one thread, no allocator locks can be held by another, and
@@ -13,7 +14,7 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
 use rustix::process::Pid;
 
-use super::ended::{Ended, Waited};
+use super::ended::{Ended, WaitResult};
 
 /// Which side of a fork this is.
 #[derive(Debug)]
@@ -31,13 +32,13 @@ pub(super) fn fork() -> io::Result<Side> {
 fn side(pid: i64) -> io::Result<Side> {
     match i32::try_from(pid) {
         Ok(0) => Ok(Side::Child),
-        Ok(pid) => number(pid).map(Side::Parent).ok_or_else(io::Error::last_os_error),
+        Ok(pid) => valid_pid(pid).map(Side::Parent).ok_or_else(io::Error::last_os_error),
         Err(_) => Err(io::Error::last_os_error()),
     }
 }
 
-/// A process id, if it is one (`Pid` itself panics on what failed calls return).
-fn number(pid: i32) -> Option<Pid> {
+/// Converts a positive number to a `Pid`. `Pid::from_raw` would panic on the -1 that a failed call returns.
+fn valid_pid(pid: i32) -> Option<Pid> {
     if pid > 0 { Pid::from_raw(pid) } else { None }
 }
 
@@ -47,26 +48,26 @@ pub(super) fn exit_now(code: i32) -> ! {
     unsafe { libc::_exit(code) }
 }
 
-/// Keeps a long-lived small process small: no huge pages, one heap that gives memory back early.
+/// Tunes this process for low memory use: no huge pages, and one malloc arena that returns freed memory early.
 pub(super) fn minimize_memory() {
     // SAFETY: plain settings of this process.
     unsafe {
         libc::prctl(libc::PR_SET_THP_DISABLE, 1, 0, 0, 0);
         libc::mallopt(libc::M_ARENA_MAX, 1);
         libc::mallopt(libc::M_TRIM_THRESHOLD, 64 * 1024);
-        // Above this a buffer has its own mapping, which a free gives back whole.
+        // A larger allocation gets its own mapping, so freeing it returns all of its memory.
         libc::mallopt(libc::M_MMAP_THRESHOLD, 128 * 1024);
     }
 }
 
 /// Releases the pages of a file's read-only mapping; each is faulted back in when it is needed.
-pub(super) fn forget_pages(from: usize, bytes: usize) {
+pub(super) fn release_pages(from: usize, bytes: usize) {
     let start = std::ptr::with_exposed_provenance_mut(from);
     // SAFETY: a mapping of a file that nobody writes to: its pages are read from there again.
     unsafe { libc::madvise(start, bytes, libc::MADV_DONTNEED) };
 }
 
-/// A timer of the kernel that kills this process, even a stopped one, at a time of CLOCK_BOOTTIME (P11).
+/// A kernel timer that kills this process, even a suspended one, at a time of CLOCK_BOOTTIME (rule P11 in docs/protocol.md).
 #[derive(Debug)]
 pub(super) struct KillTimer(libc::timer_t);
 
@@ -81,7 +82,7 @@ impl KillTimer {
         }
     }
 
-    /// Sets it to `at_ns`, at once when that has passed; `None` disarms it.
+    /// Sets the timer to `at_ns`; it fires at once if that has passed. `None` disarms it.
     pub(super) fn set(&self, at_ns: Option<u64>) -> io::Result<()> {
         // SAFETY: plain data, and a timer that exists (see `create`).
         unsafe {
@@ -97,7 +98,7 @@ fn checked(result: i32) -> io::Result<()> {
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-/// Name of the process in `ps`.
+/// Sets the name of this process, as `ps` shows it.
 pub(super) fn set_name(name: &CStr) {
     // SAFETY: a NUL-terminated string that outlives the call.
     unsafe {
@@ -105,12 +106,12 @@ pub(super) fn set_name(name: &CStr) {
     }
 }
 
-/// A shim survives its terminal and its readers.
+/// Ignores the signals that a closed terminal, a closed pipe or a key press would send.
 pub(super) fn ignore_hangups() {
     ignore(&[libc::SIGHUP, libc::SIGPIPE, libc::SIGINT, libc::SIGQUIT]);
 }
 
-/// For a process that must exit only when another one does.
+/// Ignores SIGTERM, for a process that must exit only after another one has.
 pub(super) fn ignore_term() {
     ignore(&[libc::SIGTERM]);
 }
@@ -175,11 +176,11 @@ fn close_span(from: u32, to: u32) {
 }
 
 /// Reaps one child, if one has ended.
-pub(super) fn wait() -> Waited {
+pub(super) fn wait() -> WaitResult {
     wait_with(libc::WNOHANG)
 }
 
-fn wait_with(options: i32) -> Waited {
+fn wait_with(options: i32) -> WaitResult {
     loop {
         let mut status = 0;
         // SAFETY: both out-pointers are valid for the call; rusage is plain data.
@@ -187,20 +188,20 @@ fn wait_with(options: i32) -> Waited {
             let mut usage: libc::rusage = std::mem::zeroed();
             (libc::wait4(-1, &raw mut status, options, &raw mut usage), usage)
         };
-        if let Some(pid) = number(pid) {
+        if let Some(pid) = valid_pid(pid) {
             let ended = Ended {
                 status,
                 user_us: micros(usage.ru_utime),
                 system_us: micros(usage.ru_stime),
                 max_rss_bytes: u64::try_from(usage.ru_maxrss).unwrap_or(0) * 1024,
             };
-            return Waited::Ended(pid, ended);
+            return WaitResult::Ended(pid, ended);
         }
         if pid == 0 {
-            return Waited::Nothing;
+            return WaitResult::Nothing;
         }
         if io::Error::last_os_error().raw_os_error() != Some(libc::EINTR) {
-            return Waited::NoChildren;
+            return WaitResult::NoChildren;
         }
     }
 }

@@ -1,9 +1,9 @@
-//! The output log of one epoch: framed, in segments, bounded.
+//! The format of a runner's output log. The log is a bounded series of files, called *segments*, each of which is a sequence of frames.
 //!
-//! A frame is `kind u8 | length u24 | dt_ms u32 | payload` (little endian); one frame per coalesced read.
-//! Offsets count the payload bytes of the program's output over the whole epoch, whether they were recorded or not.
-//! A segment is named by the offset of its first output byte and begins with a header frame that carries the wall time
-//! from which its `dt_ms` count. Where output was lost (full disk), a gap frame carries the number of bytes missing.
+//! A frame is `kind u8 | length u24 | dt_ms u32 | payload` (little endian), and holds one read of the program's output. An *offset*
+//! counts the bytes that the program has written since its start, whether they were recorded or not. A segment is named by the offset
+//! of its first output byte, and begins with a `HEAD` frame that holds the wall-clock time from which `dt_ms` counts. Where output was
+//! lost to a full disk, a `GAP` frame holds the number of missing bytes.
 
 pub mod reader;
 pub mod writer;
@@ -17,7 +17,7 @@ pub const SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
 /// Default number of segments kept: 64 MiB per runner.
 pub const SEGMENTS: usize = 4;
 
-/// Bytes before a payload.
+/// The length of a frame's header.
 pub const FRAME_HEADER: usize = 8;
 
 /// Longest payload a length of 24 bits can name.
@@ -114,7 +114,8 @@ pub fn segments(log_dir: &Path) -> io::Result<Vec<u64>> {
     Ok(found)
 }
 
-/// Wall time in milliseconds since the Unix epoch; display only (P4: no safety decision reads it).
+/// Wall-clock time in milliseconds since the Unix epoch. It is only displayed; no safety decision depends on it (rule P4 in
+/// docs/protocol.md).
 #[must_use]
 pub fn wall_ms() -> u64 {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();

@@ -1,4 +1,5 @@
-//! Reads the log, also while it is being written: by offset, by lines from the end, by time.
+//! Reads a runner's output log from a given offset, also while the log is being written. The parent module describes the format: the
+//! log is a series of files (*segments*) made of frames, and an *offset* counts the bytes of the runner's output.
 
 use std::fs::File;
 use std::io;
@@ -8,23 +9,23 @@ use std::path::{Path, PathBuf};
 use super::super::wire::{CHUNK_BYTES_MAX, Stream};
 use super::{FRAME_HEADER, Header, PAYLOAD_MAX, kind, segment_path, segments};
 
-/// Bytes fetched at once: small frames (one keystroke each) are common, and one of a full read fits whole.
-const WINDOW: usize = CHUNK_BYTES_MAX + 4096;
+/// The size of a cursor's read buffer. It holds many small frames (often one keystroke each), or one of the largest usual size.
+const BUFFER_BYTES: usize = CHUNK_BYTES_MAX + 4096;
 
 /// A position in one segment, at a frame boundary.
 #[derive(Debug)]
 pub struct Cursor {
     file: File,
-    /// Offset that names the segment.
+    /// The offset of the segment's first output byte.
     first: u64,
     position: u64,
     offset: u64,
     wall_ms: u64,
-    window: Vec<u8>,
-    window_at: u64,
+    read_buffer: Vec<u8>,
+    buffer_at: u64,
 }
 
-/// One frame of output, or the part of it that was asked for.
+/// The output in one frame, or a part of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Piece {
     pub offset: u64,
@@ -44,13 +45,21 @@ pub struct Frame {
 }
 
 impl Cursor {
-    /// At the start of a segment.
+    /// Opens a cursor at the start of a segment.
     ///
     /// # Errors
     /// When it cannot be opened.
     pub fn open(path: &Path, first: u64) -> io::Result<Self> {
         let file = File::open(path)?;
-        Ok(Self { file, first, position: 0, offset: first, wall_ms: 0, window: Vec::new(), window_at: 0 })
+        Ok(Self {
+            file,
+            first,
+            position: 0,
+            offset: first,
+            wall_ms: 0,
+            read_buffer: Vec::new(),
+            buffer_at: 0,
+        })
     }
 
     /// Byte position in the file, after the last complete frame passed.
@@ -65,7 +74,7 @@ impl Cursor {
         self.offset
     }
 
-    /// Passes one frame; `None` at the end of what is written (a torn frame counts as not written).
+    /// Returns the frame at the cursor and moves past it; `None` at the end of the written data. A torn frame counts as not written.
     ///
     /// # Errors
     /// When the file cannot be read.
@@ -79,7 +88,7 @@ impl Cursor {
             payload_at,
         };
         if matches!(header.kind, kind::GAP | kind::HEAD) {
-            let payload = self.in_window(payload_at, header.length.min(16)).unwrap_or_default();
+            let payload = self.buffered(payload_at, header.length.min(16)).unwrap_or_default();
             let (advance, wall) = (header.advance(payload), payload.first_chunk::<8>().copied());
             self.offset += advance;
             if let (kind::HEAD, Some(wall)) = (header.kind, wall) {
@@ -99,7 +108,7 @@ impl Cursor {
     pub fn payload(&self, frame: &Frame, from: usize, to: usize) -> io::Result<Vec<u8>> {
         let length = to.min(frame.header.length).saturating_sub(from).min(PAYLOAD_MAX);
         let at = frame.payload_at + from as u64;
-        if let Some(bytes) = self.in_window(at, length) {
+        if let Some(bytes) = self.buffered(at, length) {
             return Ok(bytes.to_vec());
         }
         let mut data = vec![0; length];
@@ -109,47 +118,47 @@ impl Cursor {
 
     /// The header at the cursor, if its frame is complete.
     fn whole_frame(&mut self) -> io::Result<Option<Header>> {
-        // A complete frame never changes; a partial one may have been truncated since the window was read.
-        if let Some(header) = self.header().filter(|header| self.frame_end(*header) <= self.window_end()) {
+        // A complete frame never changes; a partial one may have been truncated since the buffer was filled.
+        if let Some(header) = self.header().filter(|header| self.frame_end(*header) <= self.buffer_end()) {
             return Ok(Some(header));
         }
-        self.slide(self.position)?;
+        self.fill_buffer(self.position)?;
         let Some(header) = self.header() else { return Ok(None) };
         let end = self.frame_end(header);
-        if end <= self.window_end() {
+        if end <= self.buffer_end() {
             return Ok(Some(header));
         }
-        // Larger than the window: checking its last byte is enough.
-        let whole = self.window.len() == WINDOW && read_up_to(&self.file, &mut [0], end - 1)? == 1;
+        // The frame is larger than the buffer; it is complete if its last byte exists.
+        let whole = self.read_buffer.len() == BUFFER_BYTES && read_up_to(&self.file, &mut [0], end - 1)? == 1;
         Ok(whole.then_some(header))
     }
 
     fn header(&self) -> Option<Header> {
-        Header::decode(self.in_window(self.position, FRAME_HEADER)?.first_chunk()?)
+        Header::decode(self.buffered(self.position, FRAME_HEADER)?.first_chunk()?)
     }
 
     const fn frame_end(&self, header: Header) -> u64 {
         self.position + (FRAME_HEADER + header.length) as u64
     }
 
-    const fn window_end(&self) -> u64 {
-        self.window_at + self.window.len() as u64
+    const fn buffer_end(&self) -> u64 {
+        self.buffer_at + self.read_buffer.len() as u64
     }
 
-    /// Fills the window from `at` on.
-    fn slide(&mut self, at: u64) -> io::Result<()> {
-        let mut window = std::mem::take(&mut self.window);
-        window.resize(WINDOW, 0);
-        let read = read_up_to(&self.file, &mut window, at)?;
-        window.truncate(read);
-        self.window = window;
-        self.window_at = at;
+    /// Fills the read buffer from file position `at` on.
+    fn fill_buffer(&mut self, at: u64) -> io::Result<()> {
+        let mut read_buffer = std::mem::take(&mut self.read_buffer);
+        read_buffer.resize(BUFFER_BYTES, 0);
+        let read = read_up_to(&self.file, &mut read_buffer, at)?;
+        read_buffer.truncate(read);
+        self.read_buffer = read_buffer;
+        self.buffer_at = at;
         Ok(())
     }
 
-    fn in_window(&self, at: u64, length: usize) -> Option<&[u8]> {
-        let start = usize::try_from(at.checked_sub(self.window_at)?).ok()?;
-        self.window.get(start..start.checked_add(length)?)
+    fn buffered(&self, at: u64, length: usize) -> Option<&[u8]> {
+        let start = usize::try_from(at.checked_sub(self.buffer_at)?).ok()?;
+        self.read_buffer.get(start..start.checked_add(length)?)
     }
 }
 
@@ -235,10 +244,10 @@ impl LogReader {
                 return Ok(None);
             }
             _ => {
-                let behind = cursor.offset();
-                if frame.header.kind == kind::GAP && behind > self.next {
-                    self.missing += behind - self.next.max(frame.offset);
-                    self.next = behind;
+                let gap_end = cursor.offset();
+                if frame.header.kind == kind::GAP && gap_end > self.next {
+                    self.missing += gap_end - self.next.max(frame.offset);
+                    self.next = gap_end;
                 }
                 return Ok(None);
             }
@@ -279,7 +288,8 @@ impl LogReader {
         Ok(true)
     }
 
-    /// The frame at the cursor. `None` with a cursor: nothing more yet; without one: it has moved, seek again.
+    /// The next frame. After `None`, `self.cursor` says why: if it is set, there is no more data yet; if not, the segment is finished
+    /// and the caller must seek again.
     fn next_frame(&mut self) -> io::Result<Option<Frame>> {
         if let Some(frame) = self.partial.take() {
             return Ok(Some(frame));

@@ -1,4 +1,7 @@
-//! Appends to the log. Nothing here may stop the runner: what cannot be written is counted as dropped.
+//! Appends to a runner's output log. A write error never stops the runner: output that cannot be written is counted as dropped.
+//!
+//! The parent module describes the format. The log is a *ring* of files (*segments*) whose oldest is deleted, and an *offset* counts
+//! the bytes of the runner's output. A `HEAD` frame sets the base for timestamps, and a `GAP` frame stands for dropped output.
 
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
@@ -25,22 +28,22 @@ impl Default for Limits {
     }
 }
 
-/// The log of a running epoch.
+/// The open log of a running command.
 #[derive(Debug)]
 pub struct LogWriter {
-    /// The directory itself, whatever its current name: it may be moved while the epoch runs.
+    /// The log directory as a /proc/self/fd path, which stays valid if the directory is moved.
     dir: PathBuf,
     /// The handle that [`Self::dir`] resolves through.
-    _held: File,
+    _dir_handle: File,
     limits: Limits,
     /// First offsets of the segments on disk, oldest first; the last one is open.
     ring: VecDeque<u64>,
     file: File,
-    /// Bytes in the open segment, whole frames only.
+    /// The length of the open segment, counting whole frames only.
     length: u64,
-    /// Whether the open segment has had its first frame from us.
-    headed: bool,
-    /// Wall time of the last head, from which `dt_ms` counts.
+    /// Whether this writer has written a `HEAD` frame.
+    has_head: bool,
+    /// The wall-clock time in the last `HEAD` frame, from which `dt_ms` counts.
     origin_ms: u64,
     offset: u64,
     /// Output bytes not recorded since the last frame that was; they go into a gap frame.
@@ -57,8 +60,8 @@ impl LogWriter {
     /// When the directory or the first segment cannot be made.
     pub fn open(dir: &Path, limits: Limits) -> io::Result<Self> {
         fs::create_dir_all(dir)?;
-        let held = File::open(dir)?;
-        let dir = PathBuf::from(format!("/proc/self/fd/{}", held.as_raw_fd()));
+        let dir_handle = File::open(dir)?;
+        let dir = PathBuf::from(format!("/proc/self/fd/{}", dir_handle.as_raw_fd()));
         let mut ring: VecDeque<u64> = segments(&dir)?.into();
         let (length, offset) = match ring.back() {
             Some(first) => repair(&segment_path(&dir, *first), *first)?,
@@ -71,12 +74,12 @@ impl LogWriter {
         let (missing, dropped) = (0, 0);
         Ok(Self {
             dir,
-            _held: held,
+            _dir_handle: dir_handle,
             limits,
             ring,
             file,
             length,
-            headed: false,
+            has_head: false,
             origin_ms: 0,
             offset,
             missing,
@@ -85,7 +88,7 @@ impl LogWriter {
         })
     }
 
-    /// Where it is, for readers in this process.
+    /// The log directory, as a path that is valid in this process only.
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.dir
@@ -113,7 +116,7 @@ impl LogWriter {
     pub fn output(&mut self, stream_kind: u8, data: &[u8]) {
         for piece in data.chunks(PAYLOAD_MAX) {
             self.rotate_if_full();
-            if self.has_room() && self.close_gap() && self.append(stream_kind, piece).is_ok() {
+            if self.has_capacity() && self.close_gap() && self.append(stream_kind, piece).is_ok() {
                 self.offset += piece.len() as u64;
             } else {
                 self.offset += piece.len() as u64;
@@ -128,18 +131,18 @@ impl LogWriter {
         let mut payload = [0; 4];
         payload[..2].copy_from_slice(&rows.to_le_bytes());
         payload[2..].copy_from_slice(&cols.to_le_bytes());
-        self.note(kind::RESIZE, &payload);
+        self.append_metadata(kind::RESIZE, &payload);
     }
 
     /// Marks the end of the output.
     pub fn end_of_output(&mut self) {
         if self.close_gap() {
-            self.note(kind::END, &[]);
+            self.append_metadata(kind::END, &[]);
         }
     }
 
-    /// A frame that carries no output; the readers can do without it.
-    fn note(&mut self, kind: u8, payload: &[u8]) {
+    /// Appends a frame that carries no output. Errors are ignored, since readers can do without such frames.
+    fn append_metadata(&mut self, kind: u8, payload: &[u8]) {
         drop(self.append(kind, payload));
     }
 
@@ -151,28 +154,29 @@ impl LogWriter {
         self.missing == 0
     }
 
-    fn head(&mut self, now_ms: u64) {
+    fn write_head(&mut self, now_ms: u64) {
         let mut payload = [0; 16];
         payload[..8].copy_from_slice(&now_ms.to_le_bytes());
         payload[8..].copy_from_slice(&self.offset.to_le_bytes());
         self.origin_ms = now_ms;
-        self.headed = true;
-        self.note(kind::HEAD, &payload);
+        self.has_head = true;
+        self.append_metadata(kind::HEAD, &payload);
     }
 
-    /// If no further segment can be created (the directory was removed), the open one is capped at the bound of the whole log.
-    fn has_room(&self) -> bool {
+    /// Whether the open segment may grow. If no new segment can be created (the directory was removed), it is capped at the size of the
+    /// whole log.
+    fn has_capacity(&self) -> bool {
         self.length < self.limits.segment_bytes.saturating_mul(self.limits.segments.max(1) as u64)
     }
 
-    /// Only written bytes count, so a full disk never rotates good segments away.
+    /// Starts a new segment if the open one is full. Only written bytes count, so a full disk never rotates good segments away.
     fn rotate_if_full(&mut self) {
         if self.length < self.limits.segment_bytes || self.ring.back() == Some(&self.offset) {
             return;
         }
         let path = segment_path(&self.dir, self.offset);
         let Ok(file) = append(&path) else { return };
-        // With bytes missing the next segment could not be named by its first recorded byte.
+        // A pending gap must be recorded in the old segment, since the new one is named by the offset after the gap.
         if !self.close_gap() {
             drop(fs::remove_file(path));
             return;
@@ -182,20 +186,20 @@ impl LogWriter {
         self.ring.push_back(self.offset);
         while self.ring.len() > self.limits.segments.max(1) {
             if let Some(oldest) = self.ring.pop_front() {
-                // A segment that cannot be removed is only disk space; the next rotation does not need it.
+                // A segment that cannot be removed only wastes disk space.
                 drop(fs::remove_file(segment_path(&self.dir, oldest)));
             }
         }
-        self.head(wall_ms());
+        self.write_head(wall_ms());
     }
 
     fn append(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {
         let now_ms = wall_ms();
         let since_head =
             |origin_ms| now_ms.checked_sub(origin_ms).and_then(|dt_ms| u32::try_from(dt_ms).ok());
-        // A clock that was set back, and 49 days in one segment, need another head to count from.
-        if !self.headed || since_head(self.origin_ms).is_none() {
-            self.head(now_ms);
+        // `dt_ms` cannot express a clock that was set back, or more than 49 days; both need a new `HEAD` frame.
+        if !self.has_head || since_head(self.origin_ms).is_none() {
+            self.write_head(now_ms);
         }
         let dt_ms = since_head(self.origin_ms).unwrap_or(0);
         self.frame.clear();
@@ -219,7 +223,7 @@ fn append(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).append(true).mode(0o600).open(path)
 }
 
-/// Cuts a torn frame off the end of a segment: (length of the complete frames, offset after them).
+/// Cuts a torn frame off the end of a segment. Returns the segment's new length, and the output offset at its end.
 fn repair(path: &Path, first: u64) -> io::Result<(u64, u64)> {
     let mut cursor = Cursor::open(path, first)?;
     while cursor.skip_frame()?.is_some() {}
@@ -272,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ring_forgets_the_oldest_and_says_how_much() {
+    fn the_oldest_segments_are_deleted_and_reported_as_missing() {
         let dir = tempfile::tempdir().unwrap();
         let mut log = LogWriter::open(dir.path(), Limits { segment_bytes: 1000, segments: 3 }).unwrap();
         let text = numbered(1000);
@@ -286,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_cut_anywhere_opens_again_and_goes_on() {
+    fn a_log_truncated_anywhere_can_be_reopened_and_continued() {
         let source = tempfile::tempdir().unwrap();
         let mut log = LogWriter::open(source.path(), Limits::default()).unwrap();
         log.output(kind::OUT, b"first ");
@@ -322,12 +326,12 @@ mod tests {
     }
 
     #[test]
-    fn every_byte_carries_the_time_at_which_it_came() {
+    fn timestamps_stay_correct_across_clock_jumps() {
         let dir = tempfile::tempdir().unwrap();
         let mut log = LogWriter::open(dir.path(), Limits::default()).unwrap();
         let before = wall_ms();
         log.output(kind::OUT, b"a");
-        // Sixty days later in one segment, and after a clock that was an hour ahead was set back.
+        // Simulates a write sixty days later in the same segment, and one after the clock was set back by an hour.
         for (origin_ms, text) in [(before - 60 * 24 * 3_600_000, b"b"), (before + 3_600_000, b"c")] {
             log.origin_ms = origin_ms;
             log.output(kind::OUT, text);
@@ -339,9 +343,9 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_is_moved_goes_on_within_its_bound() {
-        let place = tempfile::tempdir().unwrap();
-        let (before, after) = (place.path().join("before"), place.path().join("after"));
+    fn a_moved_log_continues_within_its_size_limit() {
+        let temp = tempfile::tempdir().unwrap();
+        let (before, after) = (temp.path().join("before"), temp.path().join("after"));
         let mut log = LogWriter::open(&before, Limits { segment_bytes: 1000, segments: 3 }).unwrap();
         log.output(kind::OUT, b"start");
         fs::rename(&before, &after).unwrap();
@@ -355,8 +359,8 @@ mod tests {
 
     #[test]
     fn a_log_whose_directory_is_gone_stays_within_its_bound() {
-        let place = tempfile::tempdir().unwrap();
-        let dir = place.path().join("log");
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path().join("log");
         let mut log = LogWriter::open(&dir, Limits { segment_bytes: 1000, segments: 3 }).unwrap();
         fs::remove_dir_all(&dir).unwrap();
         let text = numbered(1000);

@@ -1,10 +1,18 @@
-//! Test harness for the lease: a leader, a host and shims, each with its own clock, and a network between them.
+//! Test harness for leases: a leader, a host with its own clock, the host's shims, and the messages in flight between leader and host.
+//!
+//! The agent renews the host's lease periodically, and the leader answers each renewal with a *grant*. From each grant the supervisor
+//! ([`Core`]) derives a deadline for every runner, at which the runner's *shim* (the process that owns its terminal) kills it. Without
+//! contact with the leader, a `stop` runner is stopped after a time called its *hold*, and a `keep` runner keeps running. After the
+//! hold the leader may *fence* the runner: declare it dead and start it elsewhere.
+//!
+//! Grants are *unbounded* (they set no deadlines) for a cluster's only host, and *widened* (they extend every hold) during maintenance.
+//! Either is followed by a numbered *bounding phase*, which lasts until the host confirms normal deadlines.
 
 use std::collections::BTreeMap;
 
 use stratavore_proto::v1;
-use stratavore_proto::v1::agent_message::Message as Up;
-use stratavore_proto::v1::node_message::Message as Down;
+use stratavore_proto::v1::agent_message::Message as ToNode;
+use stratavore_proto::v1::node_message::Message as FromNode;
 
 use super::deadline::{Deadline, ShimLease, Terms};
 use super::world::{identity, key};
@@ -21,11 +29,11 @@ pub(super) const WIDEN_MS: u64 = 60_000;
 #[derive(Debug, Default)]
 pub(super) struct Leader {
     pub(super) now_ms: u64,
-    /// P7: when the last renewal was received.
+    /// When the last renewal was received.
     pub(super) received_ms: Option<u64>,
     pub(super) unbounded: bool,
     pub(super) widened: bool,
-    /// P13: a wider lease may still be held; the phase in which that ends.
+    /// The number of the bounding phase, while the host may still have extended deadlines.
     pub(super) bounding: Option<u64>,
     /// Runners whose `running` report is committed.
     pub(super) running: BTreeMap<RunnerKey, u64>,
@@ -49,7 +57,7 @@ impl Leader {
         }
     }
 
-    /// P7 with P9 and P13: whether a fence may cover this runner now.
+    /// Whether the leader may fence this runner now (rules P7, P9, P13 in docs/protocol.md).
     pub(super) fn may_fence(&self, key: &RunnerKey, terms: Terms) -> bool {
         let acknowledged = self.running.contains_key(key);
         let Some(received_ms) = self.received_ms.filter(|_| !self.unbounded && self.bounding.is_none())
@@ -72,44 +80,46 @@ pub(super) struct Shim {
 }
 
 #[derive(Debug)]
-pub(super) struct Field {
+pub(super) struct Harness {
     pub(super) core: Core,
     pub(super) leader: Leader,
     pub(super) host_now_ns: u64,
-    /// The host's clock against the leader's, in thousandths.
+    /// The speed of the host's clock, in thousandths of the leader's.
     pub(super) rate: u64,
-    pub(super) up: Vec<Up>,
-    pub(super) down: Vec<Down>,
+    pub(super) to_leader: Vec<ToNode>,
+    pub(super) to_host: Vec<FromNode>,
+    /// Shims that the supervisor has asked for and that have not started yet.
     pub(super) starts: Vec<(RunnerKey, v1::RunnerStart, Deadline)>,
-    pub(super) targets: BTreeMap<RunnerKey, (Deadline, bool)>,
+    /// Deadlines on their way to the shims, each with whether it may lower the shim's current one.
+    pub(super) pending_deadlines: BTreeMap<RunnerKey, (Deadline, bool)>,
     pub(super) shims: BTreeMap<RunnerKey, Shim>,
     pub(super) placed: BTreeMap<RunnerKey, Terms>,
     pub(super) index: u64,
     pub(super) died: usize,
-    /// P13: the number of bounding phases so far, the first for a host that was alone.
+    /// The number of bounding phases so far. Phase 1 is the one that follows unbounded grants.
     pub(super) phases: u64,
 }
 
-impl Field {
+impl Harness {
     pub(super) fn new(rate: u64, unbounded: bool) -> Self {
         let leader = Leader { unbounded, bounding: unbounded.then_some(1), ..Leader::default() };
-        let mut field = Self {
+        let mut harness = Self {
             core: Core::new(identity(), Inventory::default()),
             leader,
             host_now_ns: 1_000_000 * MS,
             rate,
-            up: vec![],
-            down: vec![],
+            to_leader: vec![],
+            to_host: vec![],
             starts: vec![],
-            targets: BTreeMap::new(),
+            pending_deadlines: BTreeMap::new(),
             shims: BTreeMap::new(),
             placed: BTreeMap::new(),
             index: 10,
             died: 0,
             phases: 1,
         };
-        field.connect();
-        field
+        harness.connect();
+        harness
     }
 
     pub(super) fn connect(&mut self) {
@@ -124,20 +134,20 @@ impl Field {
         self.input(|core, out| on_link(core, LinkEvent::Up(Box::new(welcome)), now_ns, out));
     }
 
-    pub(super) fn input(&mut self, act: impl FnOnce(&mut Core, &mut Out)) {
+    pub(super) fn input(&mut self, feed: impl FnOnce(&mut Core, &mut Out)) {
         let mut out = Out::new();
-        act(&mut self.core, &mut out);
+        feed(&mut self.core, &mut out);
         self.execute(out);
     }
 
     pub(super) fn execute(&mut self, effects: Out) {
         for effect in effects {
             match effect {
-                Effect::Send(message) => self.up.push(*message),
+                Effect::Send(message) => self.to_leader.push(*message),
                 Effect::Spawn { key, start, deadline } => self.starts.push((key, *start, deadline)),
                 Effect::Lease { key, deadline, lower } => {
-                    let lower = lower || self.targets.get(&key).is_some_and(|target| target.1);
-                    self.targets.insert(key, (deadline, lower));
+                    let lower = lower || self.pending_deadlines.get(&key).is_some_and(|target| target.1);
+                    self.pending_deadlines.insert(key, (deadline, lower));
                 }
                 Effect::Intend { keys, .. } => {
                     for key in keys {
@@ -165,18 +175,18 @@ impl Field {
         };
         let index = Some(v1::Epoch { incarnation: 1, index: self.index });
         let desired = v1::Desired { index, full: false, runners: vec![order], more: false };
-        self.deliver(Down::Desired(desired));
+        self.deliver(FromNode::Desired(desired));
     }
 
-    pub(super) fn deliver(&mut self, message: Down) {
+    pub(super) fn deliver(&mut self, message: FromNode) {
         let now_ns = self.host_now_ns;
         self.input(|core, out| on_message(core, message, now_ns, out));
     }
 
-    pub(super) fn pass(&mut self, ms: u64) {
+    pub(super) fn advance(&mut self, ms: u64) {
         self.leader.now_ms += ms;
         self.host_now_ns += ms * MS / 1000 * self.rate;
-        // The kernel's timer in every shim.
+        // Each shim has a kernel timer that kills it at its deadline.
         let (now_ns, before) = (self.host_now_ns, self.shims.len());
         self.shims.retain(|_, shim| shim.deadline.ns() > now_ns);
         self.died += before - self.shims.len();
@@ -192,11 +202,11 @@ impl Field {
         }
         let terms = Terms::of_start(&start);
         self.shims.insert(key.clone(), Shim { deadline, terms });
-        self.tell(&key);
+        self.report_shim(&key);
     }
 
-    /// The shim's report on connecting, or in answer to a deadline.
-    pub(super) fn tell(&mut self, key: &RunnerKey) {
+    /// Delivers the shim's state and deadline to the supervisor, as after connecting to the shim or sending it a deadline.
+    pub(super) fn report_shim(&mut self, key: &RunnerKey) {
         let Some(shim) = self.shims.get(key).copied() else { return };
         let report = v1::Observation { rev: 2, pid: 7, ..blank_report(key, v1::RunnerState::Running) };
         let held = ShimLease { deadline: shim.deadline, terms: shim.terms };
@@ -204,29 +214,29 @@ impl Field {
         self.input(|core, out| on_runner(core, key, RunnerEvent::Leased(Some(held)), out));
     }
 
-    pub(super) fn apply_target(&mut self, n: usize) {
-        let keys: Vec<RunnerKey> = self.targets.keys().cloned().collect();
+    pub(super) fn deliver_deadline(&mut self, n: usize) {
+        let keys: Vec<RunnerKey> = self.pending_deadlines.keys().cloned().collect();
         let Some(key) = (!keys.is_empty()).then(|| keys[n % keys.len()].clone()) else { return };
-        let Some((deadline, lower)) = self.targets.remove(&key) else { return };
+        let Some((deadline, lower)) = self.pending_deadlines.remove(&key) else { return };
         if let Some(shim) = self.shims.get_mut(&key) {
             shim.deadline = if lower { deadline } else { shim.deadline.max(deadline) };
         }
-        self.tell(&key);
+        self.report_shim(&key);
     }
 
     pub(super) fn report(&mut self) {
         while let Some(observed) = self.core.take_observed() {
-            self.up.push(Up::Observed(observed));
+            self.to_leader.push(ToNode::Observed(observed));
         }
     }
 
-    pub(super) fn reach_leader(&mut self, message: &Up) {
+    pub(super) fn deliver_to_leader(&mut self, message: &ToNode) {
         match message {
-            Up::Renewal(renewal) => {
+            ToNode::Renewal(renewal) => {
                 let grant = self.leader.on_renewal(renewal);
-                self.down.push(Down::Grant(grant));
+                self.to_host.push(FromNode::Grant(grant));
             }
-            Up::Observed(observed) => {
+            ToNode::Observed(observed) => {
                 let mut runners = vec![];
                 for report in
                     observed.runners.iter().filter(|report| report.state() == v1::RunnerState::Running)
@@ -240,14 +250,14 @@ impl Field {
                     });
                     self.leader.running.insert(key, report.rev);
                 }
-                self.down.push(Down::ObservedAck(v1::ObservedAck { runners }));
+                self.to_host.push(FromNode::ObservedAck(v1::ObservedAck { runners }));
             }
             _ => {}
         }
     }
 
     pub(super) fn crash(&mut self) {
-        self.targets.clear();
+        self.pending_deadlines.clear();
         self.starts.clear();
         let observed = self
             .shims
@@ -257,14 +267,14 @@ impl Field {
         let seen = Epoch::new(1, self.index);
         self.core = Core::new(identity(), Inventory { seen, observed, ..Inventory::default() });
         // Messages on the old process's links are dropped; those in flight to the leader arrive.
-        self.down.clear();
+        self.to_host.clear();
         for key in self.shims.keys().cloned().collect::<Vec<_>>() {
-            self.tell(&key);
+            self.report_shim(&key);
         }
         self.connect();
     }
 
-    /// I1: every runner that the leader may fence is dead.
+    /// Asserts that every runner that the leader may fence is dead (rule I1).
     pub(super) fn check(&self) {
         for (key, shim) in &self.shims {
             let terms = self.placed[key];
