@@ -1,13 +1,13 @@
 //! The adapter for any other command, which runs as it was typed.
 
-use crate::adapter::{Adapter, Facts, Host, Launch};
+use crate::adapter::{Adapter, Host, Launch, Properties};
 use crate::{Mode, Result, Start};
 
 pub(crate) struct Plain;
 
 impl Adapter for Plain {
-    fn facts(&self) -> Facts {
-        Facts { name: "command", ..Facts::default() }
+    fn properties(&self) -> Properties {
+        Properties { name: "command", ..Properties::default() }
     }
 
     fn recognises(&self, _: &[String]) -> bool {

@@ -1,19 +1,26 @@
-//! A program's side of a task or chat, as a state machine: JSON lines in, effects out. `drive` executes the effects.
+//! The protocol between Stratavore and an agent program that runs as a task or chat, that is, without its own screen.
+//!
+//! Each program's protocol is a [`Dialogue`]: a state machine that takes the program's JSON lines and returns [`Effect`]s. The
+//! module `drive` runs the program and executes the effects. A turn is one message from the user and all the work that follows from
+//! it.
 
 use serde_json::{Value, json};
 
-use crate::said::{self, Loose};
+use crate::readable::{self, LenientJson};
 use crate::{Activity, TranscriptEntry, questions};
 
 pub(crate) trait Dialogue {
+    /// Called once, when the program has started.
     fn begin(&mut self) -> Vec<Effect>;
 
-    fn hear(&mut self, line: &Value) -> Vec<Effect>;
+    /// Called for each JSON line that the program prints.
+    fn on_output(&mut self, line: &Value) -> Vec<Effect>;
 
-    /// Begins a turn. Only after [`Effect::Ready`].
-    fn tell(&mut self, message: &str) -> Vec<Effect>;
+    /// Begins a turn with the user's message. Called only after [`Effect::Ready`].
+    fn send_message(&mut self, message: &str) -> Vec<Effect>;
 
-    /// `answers` has one for each part of the question, or is empty if nobody can answer.
+    /// Replies to the [`Question`] that the line `request` asked. `answers` has one entry for each part of the question, or is
+    /// empty if nobody can answer.
     fn answer(&mut self, _request: &Value, _answers: &[String]) -> Vec<Effect> {
         Vec::new()
     }
@@ -23,39 +30,41 @@ pub(crate) trait Dialogue {
         Vec::new()
     }
 
-    /// Whether an answer can tell the model why it is a denial. Else the reason is the next message.
-    fn takes_reasons(&self) -> bool {
+    /// Whether a denial can carry the user's reason to the model. If not, the reason is sent as the next message.
+    fn accepts_denial_reason(&self) -> bool {
         false
     }
 
-    /// About twice a second during a turn.
+    /// Called about twice a second during a turn.
     fn tick(&mut self) -> Vec<Effect> {
         Vec::new()
     }
 
-    /// The program takes one message. It is started again for the next.
-    fn is_single(&self) -> bool {
+    /// Whether the program exits after one message, so that it must be started again for the next.
+    fn takes_one_message(&self) -> bool {
         false
     }
 }
 
 #[derive(Debug)]
 pub(crate) enum Effect {
-    /// A line for the program.
+    /// Write this line to the program's stdin.
     Send(String),
+    /// Print this entry for the user.
     Show(TranscriptEntry),
-    /// A line for a transcript that we write ourselves.
+    /// Append a line to the named transcript file. This is for programs that write no transcript themselves.
     Record(&'static str, Value),
-    Identify(String),
-    /// Working or throttled.
+    /// The program has reported its id for the conversation.
+    SetConversationId(String),
+    /// The program is within a turn. The activity is `Working` or `Throttled`.
     Busy(Activity),
     Ask(Question),
     /// The question with this id needs no answer any more.
     Withdraw(Value),
     /// Ready for the next message; carries the error that ended the last turn.
     Ready(Option<String>),
-    /// There is no way on.
-    GiveUp(String),
+    /// The program cannot continue, for this reason.
+    Abort(String),
 }
 
 impl Effect {
@@ -67,7 +76,7 @@ impl Effect {
         Effect::Show(TranscriptEntry::note(text))
     }
 
-    /// A request of JSON-RPC. No method is called twice at a time, so its name serves as the id.
+    /// Sends a JSON-RPC request. Two calls of one method are never pending at the same time, so the method's name serves as the id.
     pub(crate) fn call(method: &str, params: &Value) -> Effect {
         Effect::send(&json!({"jsonrpc": "2.0", "id": method, "method": method, "params": params}))
     }
@@ -76,7 +85,7 @@ impl Effect {
         Effect::send(&json!({"jsonrpc": "2.0", "id": request["id"], "result": result}))
     }
 
-    /// A request without a reply would make the program wait for ever.
+    /// Replies with an error to a request that is not supported. Without a reply the program would wait for ever.
     pub(crate) fn unknown_method(request: &Value) -> Effect {
         let error = json!({"code": -32601, "message": "Method not found"});
         Effect::send(&json!({"jsonrpc": "2.0", "id": request["id"], "error": error}))
@@ -88,38 +97,42 @@ pub(crate) struct Question {
     pub(crate) id: Value,
     /// The line that asked.
     pub(crate) request: Value,
-    /// Each is answered by one typed line.
+    /// A program may ask several things at once. The user answers each part with one line.
     pub(crate) parts: Vec<Part>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Part {
-    /// What the session waits for.
-    pub(crate) what: String,
-    /// Not truncated: users must see everything that they allow.
-    pub(crate) shown: String,
-    pub(crate) asked: questions::Question,
+    /// A one-line summary for the session's status.
+    pub(crate) summary: String,
+    /// The text that the chat prints. It is not truncated, because users must see everything that they allow.
+    pub(crate) display_text: String,
+    /// The same question for the inbox, the cluster's list of everything that waits for a person.
+    pub(crate) for_inbox: questions::Question,
 }
 
 impl Part {
-    pub(crate) fn permission(call: &str, asked: questions::Question) -> Part {
-        let shown = format!("? Allow {}\n  Type yes, always or no.", said::cut(call, usize::MAX));
-        Part { what: said::one_line(&format!("permission for {call}")), shown, asked }
+    pub(crate) fn permission(call: &str, for_inbox: questions::Question) -> Part {
+        let display_text =
+            format!("? Allow {}\n  Type yes, always or no.", readable::sanitize(call, usize::MAX));
+        Part { summary: readable::one_line(&format!("permission for {call}")), display_text, for_inbox }
     }
 
-    /// From `{question, options: [{label}]}`.
+    /// Builds a multiple-choice part from JSON of the form `{question, options: [{label}]}`.
     pub(crate) fn choice(question: &Value) -> Part {
         let text = question["question"].text();
-        let asked = questions::Question::options(question);
+        let for_inbox = questions::Question::options(question);
         let listed: String =
-            (1..).zip(&asked.choices).map(|(number, label)| format!("  {number}. {label}\n")).collect();
-        let shown = said::cut(&format!("? {text}\n{listed}  Type a number or your own answer."), usize::MAX);
-        Part { what: said::one_line(&format!("an answer to: {text}")), shown, asked }
+            (1..).zip(&for_inbox.choices).map(|(number, label)| format!("  {number}. {label}\n")).collect();
+        let display_text =
+            readable::sanitize(&format!("? {text}\n{listed}  Type a number or your own answer."), usize::MAX);
+        Part { summary: readable::one_line(&format!("an answer to: {text}")), display_text, for_inbox }
     }
 
-    /// Numbers stand for their options.
+    /// If the typed line is a comma-separated list of option numbers, returns the labels of these options. Otherwise returns the
+    /// line.
     pub(crate) fn resolve(&self, typed: &str) -> String {
-        let options = if self.asked.has_options() { self.asked.choices.as_slice() } else { &[] };
+        let options = if self.for_inbox.has_options() { self.for_inbox.choices.as_slice() } else { &[] };
         let option =
             |number: &str| options.get(number.trim().parse::<usize>().ok()?.checked_sub(1)?).cloned();
         typed

@@ -1,4 +1,5 @@
-//! File access in a directory that an agent program also writes to, so any name may refer to anything.
+//! File access in a directory that an agent program also writes to. The program may have put a symlink, a pipe or a huge file under
+//! any name, so these functions guard against all three.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
@@ -11,13 +12,13 @@ use serde_json::Value;
 use crate::{Error, Result};
 
 /// Size limit for a settings file.
-const SMALL_MAX: u64 = 16 << 20;
+const SETTINGS_BYTES_MAX: u64 = 16 << 20;
 
 pub(crate) fn base_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
-pub(crate) fn shown(dir: &Path, path: &str) -> String {
+pub(crate) fn path_string(dir: &Path, path: &str) -> String {
     dir.join(path).display().to_string()
 }
 
@@ -26,7 +27,8 @@ pub(crate) fn is_safe(path: &str) -> bool {
     !path.contains(char::is_control) && path.split('/').all(|part| !matches!(part, "" | "." | ".."))
 }
 
-pub(crate) fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
+/// Returns a function that adds the action and the path to an I/O error.
+pub(crate) fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
     move |why| Error::File { doing, path: path.to_owned(), why }
 }
 
@@ -38,17 +40,18 @@ pub(crate) fn names(folder: &Path) -> Vec<String> {
     names
 }
 
-/// Regular files at or below `root`, relative to `dir` and sorted. Links are not followed: one may lead to a login.
-pub(crate) fn below(dir: &Path, root: &str) -> Vec<String> {
+/// Lists the regular files at or below `root`, relative to `dir` and sorted. Symlinks are not followed, because one may lead to a
+/// file with credentials.
+pub(crate) fn list_recursively(dir: &Path, root: &str) -> Vec<String> {
     let mut found = Vec::new();
-    let mut open =
+    let mut to_visit =
         Vec::from_iter(dir.join(root).symlink_metadata().map(|it| (root.to_owned(), it.file_type())));
-    while let Some((path, kind)) = open.pop() {
+    while let Some((path, kind)) = to_visit.pop() {
         if kind.is_file() {
             found.push(path);
         } else if kind.is_dir() {
             let entries = fs::read_dir(dir.join(&path)).into_iter().flatten().flatten();
-            open.extend(entries.filter_map(|entry| {
+            to_visit.extend(entries.filter_map(|entry| {
                 Some((format!("{path}/{}", entry.file_name().to_str()?), entry.file_type().ok()?))
             }));
         }
@@ -57,41 +60,45 @@ pub(crate) fn below(dir: &Path, root: &str) -> Vec<String> {
     found
 }
 
-/// Never waits, as opening a pipe would.
+/// Opens a regular file for reading. It does not block if the path is a pipe.
 pub(crate) fn open(path: &Path) -> Option<File> {
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC | OFlags::NOCTTY;
     let file = File::from(rustix::fs::open(path, flags, rustix::fs::Mode::empty()).ok()?);
     file.metadata().ok()?.is_file().then_some(file)
 }
 
+/// Returns `None` if the file cannot be read or exceeds [`SETTINGS_BYTES_MAX`].
 pub(crate) fn read(path: &Path) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
-    let length = open(path)?.take(SMALL_MAX + 1).read_to_end(&mut bytes).ok()?;
-    (length as u64 <= SMALL_MAX).then_some(bytes)
+    let length = open(path)?.take(SETTINGS_BYTES_MAX + 1).read_to_end(&mut bytes).ok()?;
+    (length as u64 <= SETTINGS_BYTES_MAX).then_some(bytes)
 }
 
-pub(crate) fn tail(path: &Path, most: u64) -> Option<String> {
+/// Reads the last `max_bytes` of a file.
+pub(crate) fn tail(path: &Path, max_bytes: u64) -> Option<String> {
     let (mut file, mut bytes) = (open(path)?, Vec::new());
-    file.seek(SeekFrom::Start(file.metadata().ok()?.len().saturating_sub(most))).ok()?;
-    file.take(most).read_to_end(&mut bytes).ok()?;
+    file.seek(SeekFrom::Start(file.metadata().ok()?.len().saturating_sub(max_bytes))).ok()?;
+    file.take(max_bytes).read_to_end(&mut bytes).ok()?;
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// The lines of a file that are JSON.
-pub(crate) fn records(path: &Path) -> impl Iterator<Item = Value> + use<> {
+pub(crate) fn json_lines(path: &Path) -> impl Iterator<Item = Value> + use<> {
     let lines =
         open(path).into_iter().flat_map(|file| BufReader::new(file).split(b'\n').map_while(io::Result::ok));
     lines.filter_map(|line| serde_json::from_slice(&line).ok())
 }
 
 pub(crate) fn make_folder(path: &Path) -> Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed("create", path))
+    DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(io_error("create", path))
 }
 
-/// Replaces a file atomically, and never through a link below `dir`.
+/// Replaces a file atomically. It refuses a path that leads through a symlink below `dir`.
 pub(crate) fn write(dir: &Path, path: &str, bytes: &[u8], mode: u32) -> Result<()> {
     let target = dir.join(path);
-    if !is_safe(path) || target.ancestors().skip(1).take_while(|up| *up != dir).any(Path::is_symlink) {
+    if !is_safe(path)
+        || target.ancestors().skip(1).take_while(|ancestor| *ancestor != dir).any(Path::is_symlink)
+    {
         let dir = dir.display();
         return Err(Error::Invalid(format!(
             "{path:?} leads out of {dir}, so it is not written. Remove the link on its way"
@@ -105,16 +112,16 @@ pub(crate) fn write(dir: &Path, path: &str, bytes: &[u8], mode: u32) -> Result<(
     written.and_then(|mut file| file.write_all(bytes)).and_then(|()| fs::rename(&new, &target)).map_err(
         |why| {
             fs::remove_file(&new).ok();
-            failed("write", &target)(why)
+            io_error("write", &target)(why)
         },
     )
 }
 
-/// A torn line before this one stays a line of its own.
+/// Appends a JSON line. If a crash has left the last line incomplete, the new line begins after a line break.
 pub(crate) fn append(path: &Path, line: &Value) -> Result<()> {
     path.parent().map_or(Ok(()), make_folder)?;
-    let torn = tail(path, 1).is_some_and(|last| !matches!(last.as_str(), "" | "\n"));
-    let text = format!("{}{line}\n", if torn { "\n" } else { "" });
+    let is_last_line_incomplete = tail(path, 1).is_some_and(|last| !matches!(last.as_str(), "" | "\n"));
+    let text = format!("{}{line}\n", if is_last_line_incomplete { "\n" } else { "" });
     let file = File::options().append(true).create(true).mode(0o600).open(path);
-    file.and_then(|mut file| file.write_all(text.as_bytes())).map_err(failed("append to", path))
+    file.and_then(|mut file| file.write_all(text.as_bytes())).map_err(io_error("append to", path))
 }

@@ -1,6 +1,9 @@
-//! What Stratavore knows about agent programs: how each is started and resumed, where it keeps its conversation, and what it
-//! is doing. Each program is one implementation of `adapter::Adapter`; `run` and `drive` are the shell around all of them.
-//! See docs/agents.md.
+//! Everything that Stratavore knows about agent programs: how each is started and resumed, where it keeps its conversation, and how
+//! to find out what it is doing. See docs/agents.md.
+//!
+//! Each program has one implementation of the trait `adapter::Adapter`. The module `run` starts the program, and `drive` talks to
+//! it if it runs without its own screen. Each session gives its program a private home: a directory for settings and transcripts,
+//! which the functions here call `dir`.
 
 mod acp;
 mod adapter;
@@ -16,9 +19,9 @@ mod git;
 mod home;
 mod order;
 pub mod questions;
+mod readable;
 mod reader;
 mod run;
-mod said;
 mod status;
 
 use std::path::{Path, PathBuf};
@@ -29,25 +32,25 @@ pub use conversation::Conversation;
 pub use drive::terminal::accept_long_lines;
 pub use home::{Home, HomeFile};
 pub use order::Order;
+pub use readable::TranscriptEntry;
 pub use reader::{Reader, Summary};
 pub use run::{Start, has_own_route, run};
-pub use said::TranscriptEntry;
-pub use status::{Activity, Status, forget_state};
+pub use status::{Activity, Status, remove_run_state};
 
-/// The names that hosts look for.
+/// The agent programs that each host searches for on its `PATH`.
 pub const PROGRAMS: &[&str] = &["claude", "codex", "opencode", "copilot", "gemini"];
 
-/// Where the program keeps its memory, relative to its private home.
+/// The folder in the private home where the program keeps its memory files (notes that last across conversations).
 pub const MEMORY: &str = "memory";
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// Gives the value of a variable of the environment.
+/// Looks up an environment variable.
 pub type Env<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("cannot {doing} {}: {why}. Check the path, its permissions and the room on its disk", path.display())]
+    #[error("cannot {doing} {}: {why}. Check the path, its permissions and the free space on its disk", path.display())]
     File { doing: &'static str, path: PathBuf, why: std::io::Error },
     #[error("cannot run {program}: {why}. {}", next_step(program))]
     Program { program: String, why: std::io::Error },
@@ -76,6 +79,7 @@ pub fn how_to_install(program: &str) -> Option<&'static str> {
     })
 }
 
+/// Which adapter runs a command. `Acp` is for agents that speak the Agent Client Protocol, and `Command` for any other command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
@@ -86,22 +90,23 @@ pub enum Kind {
     Command,
 }
 
+/// How the user interacts with the program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Mode {
-    /// The program's own screen.
+    /// The program shows its own screen.
     #[default]
     Terminal,
-    /// Text; ends when the work is done.
+    /// Stratavore prints the conversation as lines of text, and the program ends when its work is done.
     Task,
-    /// Text; waits for the next message.
+    /// Stratavore prints the conversation as lines of text, and the program waits for the next message.
     Chat,
 }
 
-/// The adapter for a command as it was typed.
+/// Chooses the adapter for a command line.
 pub fn recognise(command: &[String]) -> Kind {
-    let fits = |kind: &Kind| kind.adapter().recognises(command) && kind.adapter().can_manage(command);
-    Kind::ALL.into_iter().find(fits).unwrap_or_default()
+    let is_match = |kind: &Kind| kind.adapter().recognises(command) && kind.adapter().can_manage(command);
+    Kind::ALL.into_iter().find(is_match).unwrap_or_default()
 }
 
 impl Kind {
@@ -117,49 +122,61 @@ impl Kind {
     }
 
     pub fn name(self) -> &'static str {
-        self.adapter().facts().name
+        self.adapter().properties().name
     }
 
     pub fn parse(name: &str) -> Option<Self> {
         Kind::ALL.into_iter().find(|kind| kind.name() == name)
     }
 
-    /// `chat`: the person asked for one. `tty`: the runner may have a terminal.
+    /// `chat` is true if the user asked for a chat, and `tty` if the runner may have a terminal.
     pub fn mode(self, command: &[String], chat: bool, tty: bool) -> Mode {
         self.adapter().mode(command, chat, tty)
     }
 
     /// Empty for [`Kind::Command`].
     pub fn default_command(self) -> Vec<String> {
-        self.adapter().facts().command.iter().map(ToString::to_string).collect()
+        self.adapter().properties().command.iter().map(ToString::to_string).collect()
     }
 
-    /// The regular files that checkpoints carry beside transcripts, relative to `dir`, sorted.
+    /// The program's files that belong in a checkpoint (a stored snapshot of the session's files), relative to `dir` and sorted.
+    /// Transcripts and memory files are stored separately.
     pub fn agent_files(self, dir: &Path) -> Vec<PathBuf> {
-        let found = self.adapter().facts().carried.iter().flat_map(|root| files::below(dir, root));
+        let found = self
+            .adapter()
+            .properties()
+            .checkpointed
+            .iter()
+            .flat_map(|root| files::list_recursively(dir, root));
         found
             .filter(|path| !self.is_transcript(path) && !claude::is_memory(path))
             .map(PathBuf::from)
             .collect()
     }
 
-    /// All files that only grow by lines, relative to `dir`, sorted.
+    /// The program's transcript files, relative to `dir` and sorted. The program only appends lines to them.
     pub fn transcripts(self, dir: &Path) -> Vec<String> {
-        let found = self.adapter().facts().transcripts.into_iter().flat_map(|root| files::below(dir, root));
+        let found = self
+            .adapter()
+            .properties()
+            .transcripts
+            .into_iter()
+            .flat_map(|root| files::list_recursively(dir, root));
         found.filter(|path| self.is_transcript(path)).collect()
     }
 
-    /// Whether [`Kind::transcripts`] could name this path. It then stays inside of the directory.
+    /// Whether [`Kind::transcripts`] could return this path. Such a path cannot lead out of the private home.
     pub fn is_transcript(self, path: &str) -> bool {
-        path.split('/').next() == self.adapter().facts().transcripts
+        path.split('/').next() == self.adapter().properties().transcripts
             && path.ends_with(".jsonl")
             && files::is_safe(path)
             && !claude::is_memory(path)
     }
 
+    /// What the program is doing, according to the files in its private home.
     pub fn status(self, dir: &Path) -> Status {
         let status = self.adapter().status(dir, status::load(dir));
-        match questions::hidden_wait(dir) {
+        match questions::hidden_question_summary(dir) {
             Some(what) => Status { activity: Activity::Waiting { what }, ..status },
             None => status,
         }

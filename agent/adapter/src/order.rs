@@ -1,10 +1,12 @@
-//! Chat input sent by a program. Unlike a typed line it can contain newlines, and is never taken as the answer to a question.
+//! The format in which another program, such as the MCP server, writes a message or a cancellation to a chat's stdin. Unlike a line
+//! that a person types, such a message can contain line breaks, and the chat never takes it as the answer to a question.
 
-/// Begins the line: Ctrl-P, which a terminal passes on as it is. `node/src/api/for_runner.rs` knows it, too.
+/// Ctrl-P, which begins each such line. A terminal passes it on unchanged. `node/src/api/for_runner.rs` has the same constant.
 pub(crate) const MARK: char = '\x10';
 const CANCEL: &str = "cancel";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
+// RENAME: ChatCommand
 pub enum Order {
     /// The next message.
     Say(String),
@@ -13,7 +15,7 @@ pub enum Order {
 }
 
 impl Order {
-    /// For the chat's stdin.
+    /// Encodes the command as one line for the chat's stdin.
     pub fn line(&self) -> String {
         match self {
             // A terminal would take DEL for the key that erases.
@@ -24,10 +26,15 @@ impl Order {
         }
     }
 
-    /// None for a typed line. Text before the mark is another writer's unfinished line, and is dropped.
+    /// Decodes a line, or returns `None` if a person typed it. Any text before [`MARK`] is another writer's unfinished line, and is
+    /// dropped.
     pub(crate) fn read(line: &str) -> Option<serde_json::Result<Order>> {
-        let (_, order) = line.rsplit_once(MARK)?;
-        Some(if order == CANCEL { Ok(Order::Cancel) } else { serde_json::from_str(order).map(Order::Say) })
+        let (_, command) = line.rsplit_once(MARK)?;
+        Some(if command == CANCEL {
+            Ok(Order::Cancel)
+        } else {
+            serde_json::from_str(command).map(Order::Say)
+        })
     }
 }
 
@@ -36,11 +43,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_order_is_one_line_and_no_part_of_it_is_a_typed_one() {
-        for order in [Order::Say("yes\r\nyes\n\x10cancel\x7f\x04".into()), Order::Cancel] {
-            let line = order.line();
+    fn a_command_is_encoded_as_one_line_without_other_control_characters() {
+        for command in [Order::Say("yes\r\nyes\n\x10cancel\x7f\x04".into()), Order::Cancel] {
+            let line = command.line();
             assert_eq!(line.matches(char::is_control).collect::<String>(), "\x10\n");
-            assert_eq!(Order::read(&format!("ye{}", line.trim_end())).unwrap().unwrap(), order);
+            assert_eq!(Order::read(&format!("ye{}", line.trim_end())).unwrap().unwrap(), command);
         }
         assert!(Order::read("yes").is_none());
         assert!(Order::read("\x10\"torn").unwrap().is_err());

@@ -1,4 +1,5 @@
-//! Starts a runner's program: inspects the host, asks the adapter for a plan, and executes it.
+//! Starts the agent program of a session, from inside the session's runner. It inspects the host, asks the program's adapter for
+//! the arguments and files, and runs the program.
 
 use std::io::{self, Read, Seek, Write};
 use std::os::unix::process::CommandExt;
@@ -9,84 +10,91 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use crate::adapter::{Host, Launch};
-use crate::drive::{Keyboard, drive, terminal};
-use crate::{Activity, Error, Kind, Mode, Result, Status, conversation, files, git, said, status};
+use crate::drive::{UserInput, drive, terminal};
+use crate::{Activity, Error, Kind, Mode, Result, Status, conversation, files, git, readable, status};
 
-/// For a program that only has to print something, on a host that may be very busy.
+/// The time limit of [`output`]. It is long because the host may be very busy.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
+/// Everything that is needed to start the program of a session.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Start {
     pub kind: Kind,
     pub mode: Mode,
-    /// As typed.
+    /// The command line as the user gave it.
     pub command: Vec<String>,
-    /// A UUID.
+    /// The session's id, a UUID.
     pub session: String,
     /// The program's id of the conversation to resume. Defaults to the newest in `dir`, if there is any.
     pub own_id: Option<String>,
+    /// The session's name.
     pub name: String,
-    /// As last seen. One that the command names wins.
+    /// The model that the conversation used last. A model in the command line takes precedence.
     pub model: Option<String>,
-    /// The program's private home, absolute.
+    /// The absolute path of the program's private home: the session's own directory for the program's settings and transcripts.
     pub dir: PathBuf,
+    /// The session's work tree.
     pub tree: PathBuf,
     /// The first message of this run.
     pub message: Option<String>,
-    /// A new conversation with the id `session` begins beside those in `dir`.
-    pub anew: bool,
-    /// Variables whose values are left out of what a task or chat prints.
+    /// Begin a new conversation with the id `session`, instead of resuming one of those in `dir`.
+    #[serde(rename = "anew")]
+    pub new_conversation: bool,
+    /// The names of the environment variables whose values are hidden in the output of a task or chat.
     pub secrets: Vec<String>,
-    /// The program that serves [`crate::questions::HOOK`]. With one, questions go to the inbox, too.
+    /// The executable that the agent program runs as a hook to ask a question (see [`crate::questions::HOOK`]). Only if it is set
+    /// do questions go to the cluster's inbox.
     #[serde(skip)]
     pub hook: Option<PathBuf>,
 }
 
-/// Call in a dedicated process inside the runner: terminals and plain commands replace that process.
+/// Runs the program until it ends. Call this in a process of its own: unless the program is a task or chat, it replaces that
+/// process.
 pub fn run(start: &Start) -> Result<ExitCode> {
-    turns(start.clone()).map(ExitCode::from).inspect_err(|error| {
-        let activity = Activity::Failed { error: said::one_line(&error.to_string()) };
+    run_program(start.clone()).map(ExitCode::from).inspect_err(|error| {
+        let activity = Activity::Failed { error: readable::one_line(&error.to_string()) };
         status::save(&start.dir, &Status { activity, ..Status::default() }).ok();
     })
 }
 
-/// Whether the program's settings choose their own route to the model, which a proxy must not replace. `has_url`: the user has named an
-/// endpoint in the environment, which takes precedence over the settings.
+/// Whether the program's settings choose their own endpoint or network route to the model, which Stratavore's model proxy must not
+/// replace. `has_url` is true if the user has named an endpoint in the environment, which takes precedence over the settings.
 pub fn has_own_route(start: &Start, has_url: bool) -> bool {
-    start.kind.adapter().has_own_route(start, &look(start), has_url)
+    start.kind.adapter().has_own_route(start, &inspect_host(start), has_url)
 }
 
-fn turns(mut start: Start) -> Result<u8> {
+/// Returns the exit code. A program that takes only one message is started again for each further message.
+fn run_program(mut start: Start) -> Result<u8> {
     let no_command = || Error::Invalid("there is no command to run. Name one after `--`".into());
     let program = start.command.first().ok_or_else(no_command)?.clone();
-    let cannot = |why| Error::Program { program: program.clone(), why };
-    let mut host = look(&start);
+    let program_error = |why| Error::Program { program: program.clone(), why };
+    let mut host = inspect_host(&start);
     let is_task_or_chat = terminal::is_task_or_chat(&start);
-    if start.mode == Mode::Task && host.begun && start.message.is_none() {
+    if start.mode == Mode::Task && host.has_conversation && start.message.is_none() {
         return Ok(0);
     }
-    if let Some(doubt) = doubt(&start, &program).map_err(cannot)? {
+    if let Some(reason) = unsupported_reason(&start, &program).map_err(program_error)? {
         // As a plain command it would do the work of its first prompt once more.
-        if host.begun {
+        if host.has_conversation {
             return Err(Error::Invalid(format!(
-                "the conversation cannot go on at this host, try another: {doubt}"
+                "the conversation cannot go on at this host, try another: {reason}"
             )));
         }
-        note(&format!("{program} runs as a plain command, whose conversation is not kept: {doubt}."));
+        print_note(&format!("{program} runs as a plain command, whose conversation is not kept: {reason}."));
         start.kind = Kind::Command;
     }
-    let mut keyboard = Keyboard::default();
+    let mut user_input = UserInput::default();
     loop {
         let adapter = start.kind.adapter();
         let mut launch = adapter.plan(&start, &host)?;
         if start.kind != Kind::Command {
-            lay_out(&start, &host, &launch)?;
+            write_files(&start, &host, &launch)?;
         }
         adapter.prepare(&start, &host, &mut launch)?;
-        launch.notes.iter().for_each(|text| note(text));
+        launch.notes.iter().for_each(|text| print_note(text));
         let mut command = Command::new(&program);
         command.args(launch.arguments).envs(launch.env).envs(git::environment(&start, host.env));
-        command.envs(adapter.facts().home.map(|(variable, _)| (variable, &start.dir)));
+        command.envs(adapter.properties().home.map(|(variable, _)| (variable, &start.dir)));
         if launch.no_stdin {
             command.stdin(Stdio::null());
         }
@@ -94,27 +102,30 @@ fn turns(mut start: Start) -> Result<u8> {
             // A program that reads the terminal itself expects the kernel's line editing.
             terminal::set_canonical(launch.dialogue.is_none());
         }
-        let Some(dialogue) = launch.dialogue else { return Err(cannot(command.exec())) };
-        let single = dialogue.is_single();
-        let code = drive(&start, command, dialogue, launch.message, &mut keyboard).map_err(cannot)?;
-        start.message = keyboard.next(start.mode);
-        if !single || code != 0 || start.message.is_none() {
+        let Some(dialogue) = launch.dialogue else { return Err(program_error(command.exec())) };
+        let takes_one_message = dialogue.takes_one_message();
+        let code =
+            drive(&start, command, dialogue, launch.message, &mut user_input).map_err(program_error)?;
+        start.message = user_input.next(start.mode);
+        if !takes_one_message || code != 0 || start.message.is_none() {
             return Ok(code);
         }
-        (start.own_id, start.anew) = (status::load(&start.dir).own_id, false);
-        host = look(&start);
+        (start.own_id, start.new_conversation) = (status::load(&start.dir).own_id, false);
+        host = inspect_host(&start);
     }
 }
 
-fn note(text: &str) {
+fn print_note(text: &str) {
     writeln!(io::stderr(), "stratavore: {text}").ok();
 }
 
-fn look(start: &Start) -> Host<'static> {
+fn inspect_host(start: &Start) -> Host<'static> {
     let transcripts = start.kind.transcripts(&start.dir);
-    let heads = conversation::heads(start.kind, &start.dir, &transcripts);
-    let main: Vec<_> = heads.iter().filter(|head| head.parent.is_none() && !start.anew).collect();
-    let resume = main.iter().rfind(|head| start.own_id.as_ref().is_none_or(|own| *own == head.id));
+    let headers = conversation::read_headers(start.kind, &start.dir, &transcripts);
+    let main_conversations: Vec<_> =
+        headers.iter().filter(|header| header.parent.is_none() && !start.new_conversation).collect();
+    let resume =
+        main_conversations.iter().rfind(|header| start.own_id.as_ref().is_none_or(|id| *id == header.id));
     let trusted = [std::env::current_dir(), start.tree.canonicalize()];
     let mut trusted: Vec<_> = trusted.iter().flatten().map(|path| path.display().to_string()).collect();
     trusted.dedup();
@@ -123,28 +134,31 @@ fn look(start: &Start) -> Host<'static> {
         read: &files::read,
         trusted,
         transcripts,
-        begun: !main.is_empty(),
-        resume: resume.map(|head| head.id.clone()),
-        provider: resume.and_then(|head| head.provider.clone()),
+        has_conversation: !main_conversations.is_empty(),
+        resume: resume.map(|header| header.id.clone()),
+        provider: resume.and_then(|header| header.provider.clone()),
     }
 }
 
-fn lay_out(start: &Start, host: &Host, launch: &Launch) -> Result<()> {
+/// Writes the program's configuration files, links its login, and resets the status file.
+fn write_files(start: &Start, host: &Host, launch: &Launch) -> Result<()> {
     files::make_folder(&start.dir.join(status::FOLDER))?;
     for (path, text) in &launch.files {
         files::write(&start.dir, path, text.as_bytes(), 0o600)?;
     }
-    if let Some(name) = start.kind.adapter().facts().login {
+    if let Some(name) = start.kind.adapter().properties().login {
         let link = start.dir.join(name);
         if link.is_symlink() {
-            std::fs::remove_file(&link).map_err(files::failed("remove", &link))?;
+            std::fs::remove_file(&link).map_err(files::io_error("remove", &link))?;
         }
-        // A regular file is a login that was made within this session.
+        // If a regular file is there, the user has logged in within this session, and that login stays.
         if let Some(login) = launch.login.as_ref().filter(|_| !link.exists()) {
-            std::os::unix::fs::symlink(login, &link).map_err(files::failed("link", &link))?;
+            std::os::unix::fs::symlink(login, &link).map_err(files::io_error("link", &link))?;
         }
-        if host.begun && host.resume.is_none() {
-            note("the newest conversation of this session has no transcript here, so a new one begins.");
+        if host.has_conversation && host.resume.is_none() {
+            print_note(
+                "the newest conversation of this session has no transcript here, so a new one begins.",
+            );
         }
     }
     status::save(
@@ -153,39 +167,41 @@ fn lay_out(start: &Start, host: &Host, launch: &Launch) -> Result<()> {
     )
 }
 
-/// Why the adapter cannot run this program, with the next step.
-fn doubt(start: &Start, program: &str) -> io::Result<Option<String>> {
-    let (adapter, facts) = (start.kind.adapter(), start.kind.adapter().facts());
+/// Returns why the adapter cannot run this program, with advice, or `None` if it can.
+fn unsupported_reason(start: &Start, program: &str) -> io::Result<Option<String>> {
+    let (adapter, properties) = (start.kind.adapter(), start.kind.adapter().properties());
     if !adapter.can_manage(&start.command) {
         return Ok(Some(
-            "its arguments begin no new conversation. `stratavore sessions import` takes an old one along"
+            "its arguments begin no new conversation. `stratavore sessions import` imports an existing one"
                 .into(),
         ));
     }
-    let Some((called, oldest @ [major, minor, patch])) = facts.version else { return Ok(None) };
+    let Some((version_name, oldest @ [major, minor, patch])) = properties.version else { return Ok(None) };
     let mut command = Command::new(program);
-    command.arg("--version").envs(facts.home.map(|(variable, _)| (variable, &start.dir)));
+    command.arg("--version").envs(properties.home.map(|(variable, _)| (variable, &start.dir)));
     let text = output(&mut command)?.unwrap_or_default();
     let parse = |word: &str| {
         let mut numbers = word.split(['.', '-', '+']).map(|number| number.parse::<u32>().ok());
         Some([numbers.next()??, numbers.next()??, numbers.next()??])
     };
-    let (problem, next) = match text.split_whitespace().find_map(parse).filter(|_| text.contains(called)) {
-        Some(version) if version < oldest => {
-            ("too old", format!("Update it with `{}`", crate::how_to_install(facts.name).unwrap_or_default()))
-        }
-        Some([first, ..]) if first == major => return Ok(None),
-        _ => ("unknown", "Install one of those, or update Stratavore".to_owned()),
-    };
-    let text = said::cut(&text, 60);
+    let (problem, next) =
+        match text.split_whitespace().find_map(parse).filter(|_| text.contains(version_name)) {
+            Some(version) if version < oldest => (
+                "too old",
+                format!("Update it with `{}`", crate::how_to_install(properties.name).unwrap_or_default()),
+            ),
+            Some([first, ..]) if first == major => return Ok(None),
+            _ => ("unknown", "Install one of those, or update Stratavore".to_owned()),
+        };
+    let text = readable::sanitize(&text, 60);
     Ok(Some(format!(
         "its version {text:?} is {problem}; known are {major}.{minor}.{patch} and later {major}.x. {next}"
     )))
 }
 
-/// What a command prints, if it succeeds in time.
+/// Runs a command and returns the first MiB of its stdout, or `None` if it fails or exceeds [`TIMEOUT`].
 pub(crate) fn output(command: &mut Command) -> io::Result<Option<String>> {
-    // Unlike a pipe, a file needs no reader meanwhile, and no child of the command can hold it up.
+    // The output goes to a file. A pipe would need a concurrent reader, and a child of the command could keep it open.
     #[cfg(target_os = "linux")]
     let mut file = std::fs::File::from(rustix::fs::memfd_create("output", rustix::fs::MemfdFlags::CLOEXEC)?);
     #[cfg(not(target_os = "linux"))]

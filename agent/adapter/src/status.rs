@@ -1,4 +1,5 @@
-//! A session's current activity. It is stored in files, so that the host's agent may restart at any time.
+//! What a session's agent program is doing at the moment. The status is stored in a file in the program's home directory, `dir`, so
+//! that the host's agent may restart at any time and read it again.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -9,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Kind, Result, files};
 
-/// Everything in it belongs to one run on one host.
+/// The folder for files that belong to one run of the program on one host.
 pub(crate) const FOLDER: &str = "run";
 const FILE: &str = "run/status.json";
 
@@ -19,11 +20,12 @@ pub enum Activity {
     #[default]
     Unknown,
     Working,
+    /// The program waits for a person; `what` says what for.
     Waiting {
         what: String,
     },
     Idle,
-    /// The program will try again by itself; the time is in milliseconds since 1970.
+    /// A provider's rate limit holds the program up, and it will try again by itself. The time is in milliseconds since 1970.
     Throttled {
         until_ms: Option<u64>,
     },
@@ -37,20 +39,21 @@ pub enum Activity {
 #[serde(default)]
 pub struct Status {
     pub activity: Activity,
+    /// The id that the program has given the conversation.
     pub own_id: Option<String>,
-    /// When this run began: an open turn or an error from before says nothing about the present.
+    /// When this run began. An unfinished turn or an error from before that time says nothing about the current activity.
     pub started_ms: Option<u64>,
-    /// The pid namespace of this run: a runner may have its own.
+    /// The inode of this run's pid namespace. A runner may have its own, in which case its pids mean nothing to the host's agent.
     pub pid_space: Option<u64>,
 }
 
-/// Removes what describes an earlier run. Only while no program runs in `dir`.
-pub fn forget_state(dir: &Path) {
+/// Removes the files that describe an earlier run. Call it only while no program runs in `dir`.
+pub fn remove_run_state(dir: &Path) {
     fs::remove_dir_all(dir.join(FOLDER)).ok();
-    for (folder, beginning) in Kind::ALL.iter().flat_map(|kind| kind.adapter().facts().stale) {
+    for (folder, prefix) in Kind::ALL.iter().flat_map(|kind| kind.adapter().properties().stale) {
         let folder = dir.join(folder);
         for name in files::names(&folder) {
-            if name.starts_with(beginning) && !name.ends_with(".jsonl") && !folder.is_symlink() {
+            if name.starts_with(prefix) && !name.ends_with(".jsonl") && !folder.is_symlink() {
                 fs::remove_file(folder.join(name)).ok();
             }
         }

@@ -1,4 +1,8 @@
-//! Entry points that run outside the agent's process: the start of a session's runner, and of an `exec`.
+//! The entry points of `stratavore-agent` that run in a process of their own: as the command of a session's runner, and as the
+//! start of a command that a user runs with `stratavore exec`.
+//!
+//! A session's runner starts before the session's files are on the host. It polls a plan file that the agent writes, prints the
+//! agent's progress messages meanwhile, and starts the agent program when the plan is marked ready.
 
 use std::ffi::OsString;
 use std::fs::{self, OpenOptions};
@@ -17,43 +21,48 @@ use stratavore_checkpoint::Step;
 use stratavore_journal::progress::{Meter, Unit};
 
 use super::locked;
-use super::session_dir::{self, Plan, SessionDir};
+use super::session_dir::{self, RunPlan, SessionDir};
 use crate::host_memory::{COMMAND_SCORE, set_score};
 
-/// First arguments of `stratavore-agent`.
+/// The first argument of `stratavore-agent` selects one of these entry points.
 pub const SESSION: &str = "session";
 pub const EXEC: &str = "session-exec";
 pub const EXEC_ISOLATED: &str = "session-exec-isolated";
 /// The binary that is running, even when an upgrade has replaced the file.
 pub(crate) const OWN_PROGRAM: &str = "/proc/self/exe";
-const LOOK: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// The exit code that `env` and shells use when they could not run the command.
 pub(super) const NOT_STARTED: u8 = 125;
 const NOT_FOUND: u8 = 127;
 
-/// The command of a session run's runner.
+/// The command line for the runner of a session. `epoch` identifies this start of the session.
 pub(super) fn command(session_dir: &SessionDir, epoch: u64) -> Vec<String> {
     vec![OWN_PROGRAM.into(), SESSION.into(), session_dir.published(epoch).to_string_lossy().into()]
 }
 
-/// Waits for the session run's files, and execs its program.
+/// The entry point of a session's runner. Its arguments are the plan's path and, after a restart without the model proxy, one more
+/// word.
 #[must_use]
 pub fn session() -> ExitCode {
     let path = PathBuf::from(std::env::args_os().nth(2).unwrap_or_default());
     let plan = match std::env::args_os().nth(3) {
-        None => awaited(&path).and_then(|plan| routed(plan, &path)),
+        None => wait_until_ready(&path).and_then(|plan| bypass_proxy_if_needed(plan, &path)),
         Some(_) => session_dir::read(&path).ok_or_else(|| format!("{} cannot be read", path.display())),
     };
     plan.and_then(run).unwrap_or_else(|why| {
-        tell(&format!("error: the session cannot start\ncause: {}\n", why.replace("; next: ", "\nnext: ")));
+        print_to_stderr(&format!(
+            "error: the session cannot start\ncause: {}\n",
+            why.replace("; next: ", "\nnext: ")
+        ));
         NOT_STARTED.into()
     })
 }
 
-/// Restarts with another environment if the program cannot use the model proxy.
-fn routed(plan: Plan, path: &Path) -> Result<Plan, String> {
+/// If the program's settings bypass the host's model proxy, this replaces the process with one whose environment does not point at
+/// the proxy. Otherwise it returns the plan.
+fn bypass_proxy_if_needed(plan: RunPlan, path: &Path) -> Result<RunPlan, String> {
     let Some(env) = super::proxy::bypass(&plan) else { return Ok(plan) };
-    tell(
+    print_to_stderr(
         "stratavore: the program's settings name their own endpoint or network, so it gets no API key and its usage is \
          estimated; for a key, set those variables with `stratavore secrets set`, too\n",
     );
@@ -67,33 +76,36 @@ fn routed(plan: Plan, path: &Path) -> Result<Plan, String> {
         .to_string())
 }
 
-fn awaited(path: &Path) -> Result<Plan, String> {
-    let mut shown = 0;
+/// Waits until the plan is ready or has failed, and prints the agent's progress messages meanwhile.
+fn wait_until_ready(path: &Path) -> Result<RunPlan, String> {
+    let mut printed_bytes = 0;
     loop {
         let plan = session_dir::read(path).ok_or_else(|| format!("{} cannot be read", path.display()))?;
         stratavore_adapter::accept_long_lines(&plan.start);
-        let said = fs::read_to_string(path.with_extension("said")).unwrap_or_default();
-        tell(said.get(shown..).unwrap_or_default());
-        shown = shown.max(said.len());
+        let messages = fs::read_to_string(path.with_extension("said")).unwrap_or_default();
+        print_to_stderr(messages.get(printed_bytes..).unwrap_or_default());
+        printed_bytes = printed_bytes.max(messages.len());
         match plan.failed {
             Some(why) => return Err(why),
             None if plan.ready => return Ok(plan),
-            None => std::thread::sleep(LOOK),
+            None => std::thread::sleep(POLL_INTERVAL),
         }
     }
 }
 
-fn run(Plan { mut start, setup, .. }: Plan) -> Result<ExitCode, String> {
+fn run(RunPlan { mut start, setup, .. }: RunPlan) -> Result<ExitCode, String> {
     std::env::set_current_dir(&start.tree).map_err(|error| format!("{}: {error}", start.tree.display()))?;
     if let Some(setup) = setup {
-        tell(&format!("stratavore: setting up: {setup}\n"));
+        print_to_stderr(&format!("stratavore: setting up: {setup}\n"));
         let status = Command::new("/bin/sh")
             .args(["-c", &setup])
             .stdin(Stdio::null())
             .stdout(std::io::stderr())
             .status();
         if !status.is_ok_and(|status| status.success()) {
-            tell("stratavore: workspace.setup of .stratavore.yaml has failed; the session goes on\n");
+            print_to_stderr(
+                "stratavore: workspace.setup of .stratavore.yaml has failed; the session goes on\n",
+            );
         }
     }
     if start.command.is_empty() {
@@ -103,8 +115,8 @@ fn run(Plan { mut start, setup, .. }: Plan) -> Result<ExitCode, String> {
     stratavore_adapter::run(&start).map_err(|error| error.to_string())
 }
 
-/// A path by which the agent program can start this binary. An isolated runner may be unable to reach the binary's directory, and then
-/// gets it as an open file.
+/// A path by which the agent program can run this binary as a hook. A runner under another Unix account may be unable to reach the
+/// binary's directory, and then uses an inherited file descriptor.
 fn hook_program() -> Option<PathBuf> {
     let file = fs::read_link(OWN_PROGRAM).ok()?;
     let file = PathBuf::from(file.to_string_lossy().trim_end_matches(" (deleted)"));
@@ -115,20 +127,21 @@ fn hook_program() -> Option<PathBuf> {
     Some(format!("/proc/{}/fd/{inherited}", fs::read_link("/proc/self").ok()?.display()).into())
 }
 
-/// Execs the command in its arguments, in a new process session, with stdin as its terminal if that is one.
+/// The entry point of `stratavore exec`. It executes the command in its arguments in a new Unix session, with stdin as the
+/// controlling terminal if stdin is a terminal.
 #[must_use]
 pub fn exec(is_isolated: bool) -> ExitCode {
     if is_isolated {
         crate::account::keep_files_private();
     }
-    // It has inherited the agent's protection.
+    // This process has inherited the agent's protection from the OOM killer, which a user's command must not have.
     set_score(rustix::process::getpid().as_raw_pid(), COMMAND_SCORE);
     rustix::process::setsid().ok();
     rustix::process::ioctl_tiocsctty(rustix::stdio::stdin()).ok();
     let mut words = std::env::args_os().skip(2);
     let program = words.next().unwrap_or_else(shell);
     let error = Command::new(&program).args(words).exec();
-    tell(&format!("{}: {error}\n", program.display()));
+    print_to_stderr(&format!("{}: {error}\n", program.display()));
     NOT_FOUND.into()
 }
 
@@ -136,15 +149,15 @@ fn shell() -> OsString {
     std::env::var_os("SHELL").unwrap_or_else(|| "/bin/sh".into())
 }
 
-fn tell(text: &str) {
+fn print_to_stderr(text: &str) {
     std::io::stderr().write_all(text.as_bytes()).ok();
 }
 
-/// Writes the agent's status to the terminal of a runner that waits for its files. The default writer discards it.
+/// Appends the agent's progress messages to the file that a waiting runner prints. The default writer discards them.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct StatusWriter {
     file: Option<PathBuf>,
-    /// With the last reason of a wait.
+    /// Limits how often progress is written, and holds the last reason for waiting that was written.
     #[serde(skip)]
     meter: Mutex<(Meter, String)>,
 }
@@ -154,12 +167,12 @@ impl StatusWriter {
         Self { file: Some(session_dir.published(epoch).with_extension("said")), meter: Mutex::default() }
     }
 
-    /// For one job, which may run in another process.
+    /// A copy for one file operation, which may run in another process.
     pub(super) fn for_job(&self) -> Self {
         Self { file: self.file.clone(), meter: Mutex::default() }
     }
 
-    pub(super) fn say(&self, text: &str) {
+    pub(super) fn write_line(&self, text: &str) {
         if let Some(Ok(mut file)) =
             self.file.as_ref().map(|path| OpenOptions::new().create(true).append(true).open(path))
         {
@@ -167,17 +180,17 @@ impl StatusWriter {
         }
     }
 
-    pub(super) fn waits(&self, why: &str) {
+    pub(super) fn report_wait(&self, why: &str) {
         let (meter, last) = &mut *locked(&self.meter);
         if last != why && meter.is_due(Instant::now()) {
             why.clone_into(last);
-            self.say(&format!("waiting: {why}"));
+            self.write_line(&format!("waiting: {why}"));
         }
     }
 
     pub(super) fn progress(&self, what: &str, unit: Unit, done: u64, total: u64) {
         if let Some(line) = locked(&self.meter).0.line(Instant::now(), what, unit, done, total) {
-            self.say(&line);
+            self.write_line(&line);
         }
     }
 

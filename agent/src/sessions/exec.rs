@@ -1,4 +1,5 @@
-//! A user's command in a session's tree: the account it runs under, and its environment.
+//! Builds the process for `stratavore exec`, which runs a user's command in a session's work tree: its Unix account and its
+//! environment.
 
 use std::fs::File;
 
@@ -9,13 +10,13 @@ use super::proxy::Client;
 use super::{Error, SessionRun, entrypoint, variables};
 use crate::runner::base_environment;
 
-/// Ready to be spawned.
+/// A command that is ready to be spawned.
 #[derive(Debug)]
 pub(crate) struct Exec {
     pub(crate) command: Command,
-    /// The uid of the session's account.
+    /// The uid of the session's Unix account, if the session is isolated under one.
     pub(crate) uid: Option<u32>,
-    /// Its keys work for as long as this is open.
+    /// The command's route through the host's model proxy. The command's API keys work for as long as this file is open.
     pub(crate) route: Option<File>,
 }
 
@@ -23,22 +24,23 @@ impl SessionRun {
     pub(crate) async fn exec(&self, words: Vec<String>, caller: v1::TunnelStream) -> Result<Exec, Error> {
         let v1::TunnelStream { mut env, mut secrets, person, .. } = caller;
         let account = self.plan.account.clone();
-        // The runners of a colleague's account could read them.
+        // If the session runs under another person's account, the caller's secrets are left out, because that person's runners
+        // could read them. The secrets come first in `env`.
         if account.as_ref().is_some_and(|account| account.person != person) {
             env.drain(..std::mem::take(&mut secrets).len().min(env.len()));
         }
         let uid = account.as_ref().map(|account| account.uid);
-        let own = account.iter().flat_map(|account| account.variables());
+        let account_variables = account.iter().flat_map(|account| account.variables());
         let base: Vec<_> = base_environment()
             .into_iter()
-            .chain(own)
+            .chain(account_variables)
             .chain(variables(&self.session_dir.session, self.plan.port))
             .collect();
         let client =
             Client { session: self.session_dir.session.clone(), account, env, secrets, ..Client::default() };
         let (env, route) = self.sessions.point_exec_at_proxy(client).await;
         let mut command = Command::new(entrypoint::OWN_PROGRAM);
-        // Before the exec, since the environment can choose what the loader runs.
+        // The uid must change before the exec, because the caller's environment can make the dynamic loader run any code.
         match uid {
             Some(uid) => command.uid(uid).gid(uid).arg(entrypoint::EXEC_ISOLATED),
             None => command.arg(entrypoint::EXEC),

@@ -1,4 +1,5 @@
-//! Calls to whichever node the agent is connected to.
+//! Makes calls for sessions to the gateway, the node that this agent is connected to at the moment. It also defines the error type
+//! of all session operations.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,19 +14,19 @@ use tokio_util::sync::CancellationToken;
 
 use super::entrypoint::StatusWriter;
 
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(50);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
 
 /// Why a session operation failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    /// Transient: clears without intervention.
+    /// The operation may succeed if it is tried again later.
     #[error("{0}")]
-    Passing(String),
+    Transient(String),
     #[error("the session was deleted")]
     Deleted,
     #[error("the runner has ended")]
-    Abandoned,
+    RunnerEnded,
     #[error("{0}")]
     Failed(String),
     #[error(transparent)]
@@ -44,14 +45,15 @@ impl From<Error> for std::io::Error {
     }
 }
 
-/// Makes calls on behalf of one session run.
+/// Makes calls on behalf of one session and epoch (one start of the session). Calls that concern the whole host use an empty
+/// session.
 #[derive(Debug, Clone)]
 pub(super) struct Gateway {
     link: watch::Receiver<Option<quinn::Connection>>,
     session: String,
     epoch: u64,
-    /// Ends the calls.
-    pub(super) abandon: CancellationToken,
+    /// Cancelling it makes all calls fail with [`Error::RunnerEnded`].
+    pub(super) cancellation: CancellationToken,
     /// Reports progress to the user who waits for the start.
     pub(super) status_writer: Arc<StatusWriter>,
 }
@@ -62,37 +64,40 @@ impl Gateway {
             link,
             session: session.into(),
             epoch,
-            abandon: CancellationToken::new(),
+            cancellation: CancellationToken::new(),
             status_writer: Arc::default(),
         }
     }
 
     /// Retries the call until a node has accepted or refused it.
-    pub(super) async fn ask(&self, call: Call) -> Result<HostAnswer, Error> {
-        let mut pause = PAUSE_MIN;
+    pub(super) async fn call_with_retry(&self, call: Call) -> Result<HostAnswer, Error> {
+        let mut pause = RETRY_DELAY_MIN;
         loop {
-            match self.once(call.clone()).await {
-                Err(Error::Passing(why)) => self.status_writer.waits(&why),
-                settled => return settled,
+            match self.call_once(call.clone()).await {
+                Err(Error::Transient(why)) => self.status_writer.report_wait(&why),
+                outcome => return outcome,
             }
             tokio::time::sleep(pause).await;
-            pause = PAUSE_MAX.min(pause * 2);
+            pause = RETRY_DELAY_MAX.min(pause * 2);
         }
     }
 
-    /// One attempt, as soon as there is a connection.
-    pub(super) async fn once(&self, call: Call) -> Result<HostAnswer, Error> {
+    /// Makes one attempt, as soon as there is a connection.
+    pub(super) async fn call_once(&self, call: Call) -> Result<HostAnswer, Error> {
         let call = HostCall {
             session: self.session.clone(),
             epoch: Some(names::epoch(self.epoch)),
             call: Some(call),
         };
-        let answer =
-            self.abandon.run_until_cancelled(Box::pin(self.exchange(&call))).await.ok_or(Error::Abandoned)?;
-        let mut answer = answer.ok_or_else(|| Error::Passing("no node answers".into()))?;
+        let answer = self
+            .cancellation
+            .run_until_cancelled(Box::pin(self.exchange(&call)))
+            .await
+            .ok_or(Error::RunnerEnded)?;
+        let mut answer = answer.ok_or_else(|| Error::Transient("no node answers".into()))?;
         let Some(error) = answer.error.take() else { return Ok(answer) };
         Err(match error.code.as_str() {
-            "passing" => Error::Passing(error.message),
+            "passing" => Error::Transient(error.message),
             "deleted" => Error::Deleted,
             _ => Error::Failed(error.message),
         })
@@ -115,7 +120,7 @@ impl Remote for Gateway {
     type Error = Error;
 
     async fn call(&self, request: StoreRequest) -> Result<StoreResponse, Error> {
-        Ok(self.ask(Call::Store(request)).await?.store.unwrap_or_default())
+        Ok(self.call_with_retry(Call::Store(request)).await?.store.unwrap_or_default())
     }
 
     fn moved(&self, done: u64, total: u64) {

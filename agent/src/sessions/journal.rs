@@ -1,6 +1,11 @@
-//! The journal of a session run on the host's disk, and the state of the conversation up to its end. Everything here blocks.
+//! A session's journal on the host's disk, and the state of the conversation that follows from it. Everything here blocks.
 //!
-//! Bytes are synced here before the store sees them, so the bytes resent after any crash are the same.
+//! A journal is an append-only file of records: the lines of the agent program's transcripts, the ends of turns, and checkpoints
+//! (snapshots of the work tree). Each run of a session, identified by its epoch, has its own journal, which continues those of the
+//! earlier runs.
+//!
+//! Bytes are synced to disk here before they are uploaded to the store on the nodes, so the bytes that are resent after a crash are
+//! the same.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -13,48 +18,52 @@ use stratavore_journal::{Mark, Point, Record, Totals, Why};
 
 use super::now_ms;
 use super::owner::Access;
-use super::session_dir::{Plan, SessionDir, below};
+use super::session_dir::{RunPlan, SessionDir, join_inside};
 
-/// Transcript bytes between two syncs.
+/// The journal is synced whenever this many bytes are pending.
 const BATCH_BYTES: usize = 1024 * 1024;
-/// Shorter values would match everywhere.
+/// Shorter secrets are not redacted, because they would match ordinary text.
 pub(super) const SECRET_BYTES_MIN: usize = 8;
 
-/// See the module.
+/// The journal of the current run, with the state accumulated over all runs.
 #[derive(Debug)]
 pub(super) struct Journal {
     path: PathBuf,
     kind: Kind,
-    /// Synced bytes.
+    /// The number of bytes that are synced to disk.
     pub(super) length: u64,
-    /// Bytes not yet written because the disk was full.
+    /// Records that are not on disk yet. They stay here if a write fails, as on a full disk.
     unwritten: Vec<u8>,
-    /// How far each transcript is in the journal.
+    /// For each transcript, how many of its bytes the journals have.
     offsets: BTreeMap<String, u64>,
     pub(super) reader: Reader,
     pub(super) turns: u32,
+    /// The number of turns that ended in earlier runs.
     pub(super) turns_before: u32,
-    /// The newest checkpoint, and the newest that the store keeps.
+    /// The newest checkpoint.
     pub(super) last: Option<Mark>,
+    /// The newest permanent checkpoint. One that is taken within a turn is only kept until the next.
     pub(super) base: Option<Mark>,
-    /// The most recent earlier session run in which the program ran.
-    pub(super) before: Option<EarlierJournals>,
+    /// The most recent earlier run in which the program was started.
+    pub(super) previous_run: Option<PreviousRun>,
+    /// The journal has the record of the program's end.
     pub(super) has_end: bool,
 }
 
-/// See [`Journal::before`].
+/// How an earlier run of the session ended.
 #[derive(Debug, Clone)]
-pub(super) struct EarlierJournals {
+pub(super) struct PreviousRun {
     pub(super) epoch: u64,
     pub(super) runner: String,
-    /// Whether it was stopped within a turn; none if its end is not known.
+    /// Whether the program was stopped within a turn, or `None` if its journal has no end.
     pub(super) cut: Option<bool>,
+    /// The program exited without being stopped.
     pub(super) by_itself: bool,
 }
 
 impl Journal {
-    /// Reads the conversation, and cuts a torn record off its end.
-    pub(super) fn open(session_dir: &SessionDir, plan: &Plan) -> io::Result<Self> {
+    /// Reads the journals of all runs, and truncates an incomplete record at the end of the current one.
+    pub(super) fn open(session_dir: &SessionDir, plan: &RunPlan) -> io::Result<Self> {
         let kind = plan.start.kind;
         let mut journal = Self {
             path: session_dir.journal(plan.epoch),
@@ -67,18 +76,18 @@ impl Journal {
             turns_before: 0,
             last: None,
             base: None,
-            before: None,
+            previous_run: None,
             has_end: false,
         };
         for part in &plan.parts {
-            let (mut earlier, mut ran) = (
-                EarlierJournals { epoch: part.epoch, runner: String::new(), cut: None, by_itself: false },
+            let (mut earlier, mut has_run) = (
+                PreviousRun { epoch: part.epoch, runner: String::new(), cut: None, by_itself: false },
                 false,
             );
             read(session_dir, *part, |record| {
                 match &record {
                     Record::Begin(begin) => earlier.runner.clone_from(&begin.runner),
-                    Record::Totals(_) => ran = part.epoch > 0,
+                    Record::Totals(_) => has_run = part.epoch > 0,
                     Record::End { cut, by_itself } => {
                         (earlier.cut, earlier.by_itself) = (Some(*cut), *by_itself)
                     }
@@ -87,17 +96,17 @@ impl Journal {
                     }
                     _ => {}
                 }
-                journal.recall(record);
+                journal.apply(record);
                 Ok(())
             })?;
-            journal.before = ran.then_some(earlier).or(journal.before);
+            journal.previous_run = has_run.then_some(earlier).or(journal.previous_run);
         }
         (journal.base, journal.turns_before, journal.has_end) = (journal.last.clone(), journal.turns, false);
         journal.length = read(session_dir, Point { epoch: plan.epoch, offset: u64::MAX }, |record| {
             if let Record::Line { file, end, .. } = &record {
                 journal.offsets.insert(file.clone(), *end);
             }
-            journal.recall(record);
+            journal.apply(record);
             Ok(())
         })?;
         let file = OpenOptions::new().write(true).open(&journal.path)?;
@@ -106,7 +115,7 @@ impl Journal {
         Ok(journal)
     }
 
-    fn recall(&mut self, record: Record) {
+    fn apply(&mut self, record: Record) {
         match record {
             Record::Line { file, text, .. } => drop(self.reader.read(&file, text.as_bytes())),
             Record::Turn(turns) => self.turns = turns,
@@ -125,7 +134,7 @@ impl Journal {
     pub(super) fn append(&mut self, records: impl IntoIterator<Item = Record>) -> io::Result<()> {
         for record in records {
             record.write(&mut self.unwritten);
-            self.recall(record);
+            self.apply(record);
         }
         let totals = Totals { at_ms: now_ms(), ..self.totals() };
         Record::Totals(totals).write(&mut self.unwritten);
@@ -169,10 +178,14 @@ impl Journal {
             let (mut file, mut line) = (BufReader::new(file), Vec::new());
             file.seek(SeekFrom::Start(end))?;
             while file.read_until(b'\n', &mut line)? > 0
-                && let Some(whole) = line.strip_suffix(b"\n")
+                && let Some(complete) = line.strip_suffix(b"\n")
             {
                 end += line.len() as u64;
-                self.take(&name, end, without(secrets, String::from_utf8_lossy(whole).into_owned()));
+                self.add_transcript_line(
+                    &name,
+                    end,
+                    redact(secrets, String::from_utf8_lossy(complete).into_owned()),
+                );
                 line.clear();
                 if self.unwritten.len() > BATCH_BYTES {
                     self.sync()?;
@@ -182,12 +195,13 @@ impl Journal {
         self.sync()
     }
 
-    fn take(&mut self, file: &str, end: u64, text: String) {
-        let said = self.reader.read(file, text.as_bytes());
+    fn add_transcript_line(&mut self, file: &str, end: u64, text: String) {
+        let entries = self.reader.read(file, text.as_bytes());
         self.offsets.insert(file.into(), end);
         Record::Line { file: file.into(), end, text }.write(&mut self.unwritten);
-        said.into_iter()
-            .for_each(|said| Record::Said { role: said.role, text: said.text }.write(&mut self.unwritten));
+        entries
+            .into_iter()
+            .for_each(|entry| Record::Said { role: entry.role, text: entry.text }.write(&mut self.unwritten));
         let turns = self.reader.summary().turns;
         if turns > self.turns {
             self.turns = turns;
@@ -196,8 +210,8 @@ impl Journal {
     }
 }
 
-/// `text` without the secrets, whether raw or JSON-escaped.
-pub(super) fn without(secrets: &[String], mut text: String) -> String {
+/// Replaces the secrets in `text`, whether they appear raw or JSON-escaped.
+pub(super) fn redact(secrets: &[String], mut text: String) -> String {
     for secret in secrets {
         let quoted = serde_json::Value::from(secret.as_str()).to_string();
         for spelling in [&quoted[1..quoted.len() - 1], secret] {
@@ -209,7 +223,7 @@ pub(super) fn without(secrets: &[String], mut text: String) -> String {
     text
 }
 
-/// Passes on the records of a journal up to `end`; returns the length of its complete lines.
+/// Calls `each` for every record of a journal up to `end`. Returns the length of the complete lines.
 pub(super) fn read(
     session_dir: &SessionDir,
     end: Point,
@@ -225,16 +239,17 @@ pub(super) fn read(
     Ok(length)
 }
 
-/// Writes the transcripts as the conversation has them (S2). The existing files may be late or torn; their content is in an earlier
-/// journal.
-pub(super) fn lay_out(session_dir: &SessionDir, plan: &Plan) -> io::Result<()> {
+/// Rewrites the program's transcripts from the journals (rule S2 in docs/protocol.md). Existing files may be incomplete, or hold
+/// lines that were written after the session had continued on another host. Nothing is lost, because an earlier journal has their
+/// content.
+pub(super) fn restore_transcripts(session_dir: &SessionDir, plan: &RunPlan) -> io::Result<()> {
     let dir = session_dir.agent();
     session_dir.owner.clear_conversation(plan.start.kind, dir.clone())?;
     let mut open: Option<(String, File)> = None;
     for part in &plan.parts {
         read(session_dir, *part, |record| {
             let Record::Line { file, text, .. } = record else { return Ok(()) };
-            let Some(path) = below(&dir, &file) else { return Ok(()) };
+            let Some(path) = join_inside(&dir, &file) else { return Ok(()) };
             if open.as_ref().is_none_or(|(name, _)| *name != file) {
                 open = Some((file, session_dir.owner.open(&path, Access::Append)?));
             }

@@ -1,5 +1,7 @@
-//! One memory for each person and project. A session begins with all of it and stores its own changes; changes of two
-//! sessions to one file are merged by lines.
+//! Shares an agent program's memory files (notes that last across conversations) among the sessions of one person in one project.
+//!
+//! The store on the nodes holds the memory as a set of changes. A session starts with all of them applied, and uploads its own
+//! changes. If two sessions change the same file, their changes are merged by lines.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -10,16 +12,18 @@ use serde::{Deserialize, Serialize};
 use stratavore_adapter::MEMORY;
 use stratavore_journal::{names, remote};
 
-use super::journal::without;
+use super::journal::redact;
 use super::owner::Access;
-use super::{Error, Gateway, Plan, SessionDir, blocking, session_dir};
+use super::{Error, Gateway, RunPlan, SessionDir, blocking, session_dir};
 
-/// Larger files are no notes.
+/// Larger files are not shared.
 const FILE_BYTES_MAX: u64 = 256 * 1024;
 
+/// The text of each file, by its path in the memory folder.
 type Files = BTreeMap<String, String>;
 
-/// A session's changes. `order` is one more than the highest among the changes that it had seen.
+/// The files that a session has changed, with their old and new text. `order` is one more than the highest `order` among the
+/// changes that the session had seen.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Change {
     order: u64,
@@ -27,7 +31,7 @@ pub(super) struct Change {
     after: Files,
 }
 
-/// What the session's folder holds as far as the store knows.
+/// The files of a session's memory folder as the store knows them. The host keeps this in a record file, to find later changes.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct StoredMemory {
     order: u64,
@@ -43,27 +47,32 @@ impl StoredMemory {
             let merged = self
                 .files
                 .get(&name)
-                .filter(|present| *present != old)
-                .map(|present| merge(present, old, &new));
+                .filter(|current| *current != old)
+                .map(|current| merge(current, old, &new));
             self.files.insert(name, merged.unwrap_or(new));
         }
     }
 }
 
-/// `present` with the line removals and additions between `old` and `new` applied.
-fn merge(present: &str, old: &str, new: &str) -> String {
-    let [in_present, in_old, in_new] = [present, old, new].map(|text| text.lines().collect::<BTreeSet<_>>());
-    let kept = present.lines().filter(|line| in_new.contains(line) || !in_old.contains(line));
-    let added = new.lines().filter(|line| !in_old.contains(line) && !in_present.contains(line));
+/// `current` with the line removals and additions between `old` and `new` applied.
+fn merge(current: &str, old: &str, new: &str) -> String {
+    let [in_current, in_old, in_new] = [current, old, new].map(|text| text.lines().collect::<BTreeSet<_>>());
+    let kept = current.lines().filter(|line| in_new.contains(line) || !in_old.contains(line));
+    let added = new.lines().filter(|line| !in_old.contains(line) && !in_current.contains(line));
     kept.chain(added).flat_map(|line| [line, "\n"]).collect()
 }
 
+/// The session's memory folder, and its record file.
 fn paths(session_dir: &SessionDir) -> (PathBuf, PathBuf) {
     (session_dir.agent().join(MEMORY), session_dir.work().join("memory.json"))
 }
 
 /// Replaces the session's folder with the store's memory plus the changes that this host has not stored yet.
-pub(super) async fn install(gateway: &Gateway, session_dir: &SessionDir, plan: &Plan) -> Result<(), Error> {
+pub(super) async fn install(
+    gateway: &Gateway,
+    session_dir: &SessionDir,
+    plan: &RunPlan,
+) -> Result<(), Error> {
     let objects =
         remote::get_all(gateway, &names::shared(&plan.project, &names::memory(&plan.person))).await?;
     let ((dir, record), owner) = (paths(session_dir), session_dir.owner.clone());
@@ -79,15 +88,15 @@ pub(super) fn install_memory(mut changes: Vec<Change>, dir: PathBuf, record: Pat
     let mut known = StoredMemory::default();
     changes.into_iter().for_each(|change| known.apply(change));
     let stored = serde_json::to_vec(&known)?;
-    let (unstored, present) = changed_memory(dir.clone(), record.clone(), Vec::new())?;
+    let (unstored, current) = changed_memory(dir.clone(), record.clone(), Vec::new())?;
     known.apply(unstored);
-    present
+    current
         .files
         .keys()
         .filter(|name| !known.files.contains_key(*name))
         .try_for_each(|name| fs::remove_file(dir.join(name)))?;
     for (path, text) in
-        known.files.iter().filter_map(|(name, text)| Some((session_dir::below(&dir, name)?, text)))
+        known.files.iter().filter_map(|(name, text)| Some((session_dir::join_inside(&dir, name)?, text)))
     {
         path.parent().map_or(Ok(()), fs::create_dir_all)?;
         fs::write(path, text)?;
@@ -99,7 +108,7 @@ pub(super) fn install_memory(mut changes: Vec<Change>, dir: PathBuf, record: Pat
 pub(super) async fn publish(
     gateway: &Gateway,
     session_dir: &SessionDir,
-    plan: &Plan,
+    plan: &RunPlan,
     secrets: &[String],
 ) -> Result<(), Error> {
     let ((dir, record), secrets, owner) = (paths(session_dir), secrets.to_vec(), session_dir.owner.clone());
@@ -114,7 +123,7 @@ pub(super) async fn publish(
     blocking(move || Ok(owner.open(&record, Access::Replace)?.write_all(&serde_json::to_vec(&known)?)?)).await
 }
 
-/// The change since the record was written, and the record after it.
+/// Returns the changes in `dir` since the record file was written, and the new content for the record file.
 pub(super) fn changed_memory(
     dir: PathBuf,
     record: PathBuf,
@@ -122,23 +131,24 @@ pub(super) fn changed_memory(
 ) -> Result<(Change, StoredMemory), Error> {
     let known: StoredMemory =
         fs::read(record).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
-    let (mut files, mut open) = (Files::new(), vec![dir.clone()]);
-    while let Some(folder) = open.pop() {
+    let (mut files, mut to_visit) = (Files::new(), vec![dir.clone()]);
+    while let Some(folder) = to_visit.pop() {
         for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
             let (path, Ok(meta)) = (entry.path(), entry.metadata()) else { continue };
             if meta.is_dir() {
-                open.push(path);
+                to_visit.push(path);
             } else if meta.is_file() && meta.len() <= FILE_BYTES_MAX {
                 let name = path.strip_prefix(&dir).ok().and_then(|name| name.to_str()).map(str::to_owned);
-                files.extend(name.zip(fs::read_to_string(&path).ok().map(|text| without(&secrets, text))));
+                files.extend(name.zip(fs::read_to_string(&path).ok().map(|text| redact(&secrets, text))));
             }
         }
     }
-    let only = |of: &Files, other: &Files| {
+    let differing = |of: &Files, other: &Files| {
         of.clone().into_iter().filter(|(name, text)| other.get(name) != Some(text)).collect()
     };
     let order = known.order.saturating_add(1);
-    let change = Change { order, before: only(&known.files, &files), after: only(&files, &known.files) };
+    let change =
+        Change { order, before: differing(&known.files, &files), after: differing(&files, &known.files) };
     Ok((change, StoredMemory { order, files }))
 }
 
@@ -147,14 +157,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_sessions_that_change_one_file_lose_nothing_of_each_other() {
+    fn concurrent_changes_to_one_file_are_merged() {
         let file = |text: &str| Files::from([("MEMORY.md".to_owned(), text.to_owned())]);
         let mut known = StoredMemory { order: 1, files: file("a\nb\n") };
         known.apply(Change { order: 2, before: file("a\nb\n"), after: file("a\nb\none\n") });
         known.apply(Change { order: 2, before: file("a\nb\n"), after: file("b\ntwo\n") });
         assert_eq!(known.files, file("b\none\ntwo\n"));
         known.apply(Change { order: 2, before: file("a\nb\n"), after: Files::new() });
-        assert_eq!(known.files, file("b\none\ntwo\n"), "who removed it had not seen the new lines");
+        assert_eq!(
+            known.files,
+            file("b\none\ntwo\n"),
+            "the session that removed the file had not seen the new lines"
+        );
         known.apply(Change { order: 3, before: known.files.clone(), after: Files::new() });
         assert!(known.files.is_empty());
     }

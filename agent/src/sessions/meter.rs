@@ -1,4 +1,8 @@
-//! Reports to the cluster what the sessions of this host have spent, and fetches what they may spend (S9, S10).
+//! Reports to the cluster what the sessions of this host have spent on model requests, and fetches how much they may spend.
+//!
+//! The host's model proxy, a separate process, counts the requests of each runner in that runner's route (a directory of files).
+//! This file sends the counts to a node, and writes the answer back: prices and grants, which are the parts of budgets that the
+//! proxy may spend without asking. See rules S9 and S10 in docs/protocol.md.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,22 +20,24 @@ use tracing::{debug, warn};
 use super::{Error, Sessions, blocking, locked, now_ms, proxy};
 use crate::clock::boottime_ms;
 
-/// How soon a change of a budget or of the prices is noticed.
-const ROUND: Duration = Duration::from_secs(2);
-/// How soon a request that needs a grant is noticed.
-const LOOK: Duration = Duration::from_millis(100);
-/// Reports contain ages, so one that has waited for a connection is rebuilt.
-const CALL: Duration = Duration::from_secs(5);
+/// The longest time between two reports, and so the delay before a changed budget or price is noticed.
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+/// How often the agent checks whether a request waits for a grant.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A report states how long ago things happened, so one that has waited this long for a connection is built again.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const BATCH_BYTES: usize = 64 * 1024;
-/// A smaller change of the time that a session shows is not worth an entry in the log.
+/// The time at which a rate limit ends is only updated if it has moved by this much, because each update is an entry in the Raft
+/// log.
 const UNTIL_JITTER_MS: u64 = 2000;
 
 #[derive(Debug)]
 pub(super) struct Meter {
+    /// The model proxy's directory.
     pub(super) dir: Dir,
     /// Locked on blocking threads only.
     reporters: Mutex<BTreeMap<String, Reporter>>,
-    /// Bounded by the number of session runs, since each waits.
+    /// The callers of [`Meter::flush`] that wait for the next report. There is at most one for each running session.
     flushes: Mutex<Vec<oneshot::Sender<()>>>,
     pub(super) wake: Notify,
 }
@@ -41,7 +47,7 @@ impl Meter {
         Self { dir, reporters: Mutex::default(), flushes: Mutex::default(), wake: Notify::new() }
     }
 
-    /// Returns when the cluster has what the runner has spent so far, and the proxy has its terms.
+    /// Returns when the cluster knows what the runner has spent so far, and the proxy knows what it may spend.
     pub(super) async fn flush(&self, runner: &str) {
         if self.dir.route(runner).is_some_and(|route| route.is_metered()) {
             let (done, flushed) = oneshot::channel();
@@ -51,7 +57,8 @@ impl Meter {
         }
     }
 
-    /// For a program that the proxy does not count: before it starts, and after each turn. Blocks.
+    /// Records the token counts from the transcripts, which stand in for requests that the proxy does not see. It is called before
+    /// the program starts and after each turn. It blocks.
     pub(super) fn estimate(&self, runner: &str, summary: &SessionSummary) -> io::Result<()> {
         let usage = Usage {
             input: summary.input_tokens,
@@ -63,8 +70,14 @@ impl Meter {
             .inspect(|()| self.wake.notify_one())
     }
 
-    /// Activity, detail and time of a session whose request waits in the proxy. The program itself reports that it is working.
-    pub(super) fn held(&self, runner: &str, shown_until_ms: u64) -> Option<(&'static str, String, u64)> {
+    /// If the proxy holds back a request of this runner, returns the activity, detail and end time to show for the session. The
+    /// activity is "parked" if a budget is used up, and "throttled" at a rate limit. The program itself only reports that it is
+    /// working.
+    pub(super) fn proxy_wait(
+        &self,
+        runner: &str,
+        shown_until_ms: u64,
+    ) -> Option<(&'static str, String, u64)> {
         let waiting = self.dir.waiting(runner)?;
         if waiting.until_ms == 0 {
             return (!waiting.parked.is_empty()).then_some(("parked", waiting.parked, 0));
@@ -90,18 +103,18 @@ impl Meter {
     }
 }
 
-/// Runs for the agent's life.
+/// Runs as long as the agent does.
 pub(super) async fn run(sessions: Arc<Sessions>) {
     let (meter, mut flushes) = (&sessions.meter, Vec::new());
     loop {
         flushes.append(&mut locked(&meter.flushes));
-        let outcome = round(&sessions).await;
+        let outcome = report_once(&sessions).await;
         match &outcome {
-            Err(Error::Passing(why)) => debug!(why, "usage is reported later"),
+            Err(Error::Transient(why)) => debug!(why, "usage is reported later"),
             Err(error) => warn!(%error, "usage cannot be reported, so budgets may not hold on this host"),
             Ok(_) => {}
         }
-        if !matches!(outcome, Err(Error::Passing(_))) {
+        if !matches!(outcome, Err(Error::Transient(_))) {
             flushes.clear();
         }
         if matches!(outcome, Ok(false)) {
@@ -109,9 +122,11 @@ pub(super) async fn run(sessions: Arc<Sessions>) {
             continue;
         }
         let began = Instant::now();
-        while timeout(LOOK, meter.wake.notified()).await.is_err() && began.elapsed() < ROUND {
-            let own = Arc::clone(&sessions);
-            if blocking(move || Ok(locked(&own.meter.reporters).values().any(Reporter::is_urgent)))
+        while timeout(POLL_INTERVAL, meter.wake.notified()).await.is_err()
+            && began.elapsed() < REPORT_INTERVAL
+        {
+            let cloned = Arc::clone(&sessions);
+            if blocking(move || Ok(locked(&cloned.meter.reporters).values().any(Reporter::is_urgent)))
                 .await
                 .unwrap_or(false)
             {
@@ -121,29 +136,33 @@ pub(super) async fn run(sessions: Arc<Sessions>) {
     }
 }
 
-/// Whether there is any route to look after.
-async fn round(sessions: &Arc<Sessions>) -> Result<bool, Error> {
-    let own = Arc::clone(sessions);
-    let (batches, unmetered) = blocking(move || Ok((batches(&own), proxy::sweep(&own.meter.dir)))).await?;
-    let (gateway, any) = (sessions.gateway("", 0), unmetered || !batches.is_empty());
+/// Sends the reports once, and applies the answers. Returns whether any route exists.
+async fn report_once(sessions: &Arc<Sessions>) -> Result<bool, Error> {
+    let cloned = Arc::clone(sessions);
+    let (batches, unmetered) =
+        blocking(move || Ok((batches(&cloned), proxy::remove_ended_routes(&cloned.meter.dir)))).await?;
+    let (gateway, has_routes) = (sessions.gateway("", 0), unmetered || !batches.is_empty());
     for (runners, reports) in batches {
-        let answer = timeout(CALL, gateway.once(Call::Usage(reports))).await;
-        let (answer, own) =
-            (answer.map_err(|_| Error::Passing("no node answers".into()))??, Arc::clone(sessions));
-        blocking(move || own.meter.accept(&runners, answer.usage.unwrap_or_default())).await?;
+        let answer = timeout(CALL_TIMEOUT, gateway.call_once(Call::Usage(reports))).await;
+        let (answer, cloned) =
+            (answer.map_err(|_| Error::Transient("no node answers".into()))??, Arc::clone(sessions));
+        blocking(move || cloned.meter.accept(&runners, answer.usage.unwrap_or_default())).await?;
     }
-    Ok(any)
+    Ok(has_routes)
 }
 
+/// Builds a report for each runner, in batches of limited size, each with the names of its runners. It also restarts the proxy if
+/// necessary.
 fn batches(sessions: &Sessions) -> Vec<(Vec<String>, UsageReports)> {
     let (dir, mut reporters) = (&sessions.meter.dir, locked(&sessions.meter.reporters));
-    if let Err(error) = proxy::tend(dir) {
+    if let Err(error) = proxy::ensure_running(dir) {
         warn!(%error, "the model proxy cannot be started at its port; restart this host's sessions if that lasts");
     }
-    let mut before = std::mem::take(&mut *reporters);
+    let mut previous_reporters = std::mem::take(&mut *reporters);
     let (mut batches, mut bytes) = (Vec::new(), BATCH_BYTES);
     for runner in dir.runners() {
-        let Some(mut reporter) = before.remove(&runner).or_else(|| Reporter::new(dir, &runner)) else {
+        let Some(mut reporter) = previous_reporters.remove(&runner).or_else(|| Reporter::new(dir, &runner))
+        else {
             continue;
         };
         if bytes >= BATCH_BYTES {

@@ -1,8 +1,10 @@
-//! Sessions on a host. A session run is one epoch of a session here: its files are laid out, its transcripts go into a journal and on to
-//! the store, its tree into checkpoints.
+//! Runs agent sessions on this host. A session run is one start of a session here, identified by its epoch. For each run, the agent
+//! brings the session's files to the host, copies the program's transcripts into a journal (an append-only log) that it uploads to
+//! the store on the nodes, and takes checkpoints (snapshots) of the work tree.
 //!
-//! The supervisor knows nothing of this. The runner starts at once, as [`inside`], which waits until its files are there:
-//! so it is fenced, can be stopped, and shows its progress like any other command.
+//! The code that supervises runners knows nothing of sessions. A session's runner starts at once, with [`entrypoint::session`] as
+//! its command, which waits until the files are there. So the runner can be stopped, is killed if the host loses contact with the
+//! cluster, and shows its progress like any other command.
 
 mod checkpoints;
 pub mod entrypoint;
@@ -43,7 +45,7 @@ use meter::Meter;
 use notes::NoteQueue;
 use owner::Owner;
 pub(crate) use programs::features;
-use session_dir::{Plan, SessionDir};
+use session_dir::{RunPlan, SessionDir};
 use session_run::SessionRun;
 pub(crate) use vouch::Voucher;
 
@@ -53,15 +55,15 @@ use crate::epoch::RunnerKey;
 use crate::host_memory::Gauge;
 use crate::registry::Registry;
 
-/// Ten ports for each session, below the range from which the kernel takes those of outgoing connections.
+/// Each session gets ten ports. All lie below the range from which the kernel takes the ports of outgoing connections.
 const PORTS_FROM: u16 = 20_000;
 const PORTS_EACH: u16 = 10;
 const PORT_BLOCKS: u16 = 1276;
-/// Checkpoints and restores at a time. They share their threads with the agent's other files.
-const HEAVY_MAX: usize = 4;
+/// How many operations on whole trees may run at a time. They share the blocking threads with the agent's other file work.
+const TREE_JOBS_MAX: usize = 4;
 /// How long an agent that has stopped its runners keeps running to store their ends.
-const LAST_WORDS: Duration = Duration::from_secs(25);
-const VISIT_LOOK: Duration = Duration::from_millis(50);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(25);
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// All sessions of this host.
 #[derive(Debug)]
@@ -69,6 +71,7 @@ pub(crate) struct Sessions {
     pub(crate) registry: Arc<Registry>,
     config: AgentSection,
     accounts: Accounts,
+    /// The current connection to a node.
     link: watch::Sender<Option<quinn::Connection>>,
     /// The cluster has asked this host to send few messages.
     idle: AtomicBool,
@@ -76,22 +79,25 @@ pub(crate) struct Sessions {
     pub(crate) inbox: questions::Inbox,
     meter: Meter,
     voucher: Voucher,
-    /// Any task that works on a session's directory holds its lock; a session run holds it throughout. Projects have one, too.
+    /// One lock for each session and project. Any task that works on a session's directory holds the session's lock, and a session
+    /// run holds it from start to end.
     locks: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
     /// Session runs whose program is running, by session.
     live: Mutex<BTreeMap<String, Arc<SessionRun>>>,
-    /// The first port of each unfinished session run.
+    /// The first port of each unfinished session run, by runner.
     ports: Mutex<BTreeMap<String, u16>>,
-    /// The rank of each unfinished session run of an agent program, by runner.
+    /// For each unfinished run of an agent program, by runner: how early it is stopped if memory runs short.
     ranks: Mutex<BTreeMap<String, pressure::Rank>>,
-    heavy: Semaphore,
-    /// Keeps the plan of a new session run out of a directory that is being removed.
-    beginning: tokio::sync::RwLock<()>,
+    tree_jobs: Semaphore,
+    /// A new run holds this for reading while it saves its plan, and the cleanup holds it for writing while it removes a session's
+    /// directory.
+    removal_lock: tokio::sync::RwLock<()>,
     session_runs: TaskTracker,
 }
 
 impl Sessions {
-    /// Resumes the session runs that the previous agent left.
+    /// Starts the background tasks, and resumes the session runs that the previous agent process left. `features` are those that
+    /// the agent announces when it connects.
     pub(crate) fn start(
         registry: Arc<Registry>,
         config: AgentSection,
@@ -114,14 +120,14 @@ impl Sessions {
             live: Mutex::default(),
             ports: Mutex::default(),
             ranks: Mutex::default(),
-            heavy: Semaphore::new(HEAVY_MAX),
-            beginning: ().into(),
+            tree_jobs: Semaphore::new(TREE_JOBS_MAX),
+            removal_lock: ().into(),
             session_runs: TaskTracker::new(),
         });
         for session_dir in SessionDir::all(sessions.registry.dir()) {
             for plan in session_dir.plans().into_iter().filter(|plan| plan.ended_ms == 0) {
                 locked(&sessions.ports).insert(plan.runner.clone(), plan.port);
-                sessions.session_runs.spawn(session_run::live(
+                sessions.session_runs.spawn(session_run::manage(
                     Arc::clone(&sessions),
                     session_dir.clone(),
                     plan,
@@ -132,12 +138,13 @@ impl Sessions {
         tokio::spawn(pressure::run(Arc::clone(&sessions), gauge));
         tokio::spawn(notes::send(Arc::clone(&sessions)));
         tokio::spawn(vouch::run(Arc::clone(&sessions)));
-        tokio::spawn(questions::listen(Arc::clone(&sessions)));
+        tokio::spawn(questions::receive_answers(Arc::clone(&sessions)));
         tokio::spawn(upkeep::run(Arc::clone(&sessions), features));
         sessions
     }
 
-    /// Calls go over this connection from now on.
+    /// Makes all further calls use this connection.
+    // RENAME: set_connection
     pub(crate) fn connected(&self, connection: quinn::Connection) {
         self.link.send_replace(Some(connection));
     }
@@ -151,9 +158,9 @@ impl Sessions {
         [self.config.accounts_dir.clone(), self.registry.dir().root().into()]
     }
 
-    /// None for runners that run as the agent's user.
-    async fn account(&self, person: &str, asked: bool) -> Result<Option<Account>, Error> {
-        if !self.accounts.isolates(asked) {
+    /// The Unix account under which a person's runner is isolated, or `None` if it runs as the agent's user.
+    async fn account(&self, person: &str, wants_isolation: bool) -> Result<Option<Account>, Error> {
+        if !self.accounts.isolates(wants_isolation) {
             return Ok(None);
         }
         let (accounts, person) = (self.accounts.clone(), person.to_owned());
@@ -162,7 +169,9 @@ impl Sessions {
         blocking(move || accounts.of(&person).map(Some).map_err(failed)).await
     }
 
-    /// Prepares any runner's start request: its account, whose uid it returns, its keys, and its session. May be repeated.
+    /// Prepares the start request of any runner: its Unix account, its API keys and, if it has one, its session. Returns the
+    /// account's uid. The call is idempotent.
+    // RENAME: prepare_start
     pub(crate) async fn begin(
         self: &Arc<Self>,
         key: &RunnerKey,
@@ -190,21 +199,21 @@ impl Sessions {
         spec: &v1::SessionSpec,
         account: Option<&Account>,
     ) -> Result<(), Error> {
-        let session_dir = SessionDir::of(self.registry.dir(), &spec.id)?.under(account);
+        let session_dir = SessionDir::of(self.registry.dir(), &spec.id)?.for_account(account);
         let epoch = names::number(key.epoch().into());
-        let (port, is_new) = self.port(key, &spec.id)?;
-        let mut plan = Plan { account: account.cloned(), ..Plan::new(key, epoch, start, spec, port) };
-        let give_up = |_: &Error| {
+        let (port, is_new) = self.reserve_ports(key, &spec.id)?;
+        let mut plan = RunPlan { account: account.cloned(), ..RunPlan::new(key, epoch, start, spec, port) };
+        let release_ports = |_: &Error| {
             if is_new {
                 locked(&self.ports).remove(&key.to_string());
             }
         };
-        let logins = self.point_at_proxy(key, start, account).await.inspect_err(give_up)?;
+        let logins = self.point_at_proxy(key, start, account).await.inspect_err(release_ports)?;
         plan.start.secrets.extend(logins);
         if is_new {
-            let _no_removal = self.beginning.read().await;
-            session_dir.save(&plan).await.inspect_err(give_up)?;
-            self.session_runs.spawn(session_run::live(Arc::clone(self), session_dir.clone(), plan));
+            let _no_removal = self.removal_lock.read().await;
+            session_dir.save(&plan).await.inspect_err(release_ports)?;
+            self.session_runs.spawn(session_run::manage(Arc::clone(self), session_dir.clone(), plan));
         }
         start.env.splice(0..0, variables(&spec.id, port));
         start.command = entrypoint::command(&session_dir, epoch);
@@ -212,9 +221,10 @@ impl Sessions {
         Ok(())
     }
 
-    /// The search starts at a port derived from the id: a session keeps its ports when it moves, and two agents on one machine rarely
+    /// Reserves a block of ports for a runner. Returns the first port, and whether the reservation is new. The search starts at a
+    /// block derived from the session's id, so a session keeps its ports when it moves, and two agents on one machine rarely
     /// collide.
-    fn port(&self, key: &RunnerKey, session: &str) -> Result<(u16, bool), Error> {
+    fn reserve_ports(&self, key: &RunnerKey, session: &str) -> Result<(u16, bool), Error> {
         let mut ports = locked(&self.ports);
         if let Some(port) = ports.get(&key.to_string()) {
             return Ok((*port, false));
@@ -234,18 +244,21 @@ impl Sessions {
         Ok((port, true))
     }
 
-    /// After every runner has ended: waits a while for their ends to be stored. The next agent does what is left.
+    /// Called at shutdown, after every runner has ended. It waits a while for the last data of the sessions to be stored. The next
+    /// agent process stores the rest.
     pub(crate) async fn finish(&self) {
         self.session_runs.close();
         let Some(link) = self.link.borrow().clone() else { return };
         tokio::select! {
             biased;
             () = self.session_runs.wait() => {}
-            _ = tokio::time::timeout(LAST_WORDS, link.closed()) => warn!("the ends of some sessions are stored at the next start"),
+            _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, link.closed()) => warn!("the ends of some sessions are stored at the next start"),
         }
     }
 
-    /// The newest run of a session, for a user who works beside the agent. A resting session is locked meanwhile.
+    /// The newest run of a session, for a user's command such as `exec` or `rewind`. If no program runs in the session, the
+    /// returned guard locks the session's directory.
+    // RENAME: newest_run
     pub(crate) async fn visit(
         self: &Arc<Self>,
         session: &str,
@@ -256,13 +269,13 @@ impl Sessions {
                 return Ok((Arc::clone(session_run), None));
             }
             if let Ok(guard) = self.lock_of(session).try_lock_owned() {
-                let plan = session_dir.plans().into_iter().rfind(Plan::has_tree);
+                let plan = session_dir.plans().into_iter().rfind(RunPlan::has_tree);
                 let plan = plan.ok_or_else(|| {
-                    Error::Failed("its last host has its files no longer: resume it first".into())
+                    Error::Failed("its last host no longer has its files: resume it first".into())
                 })?;
                 return Ok((SessionRun::load(self, &session_dir, plan).await?, Some(guard)));
             }
-            tokio::time::sleep(VISIT_LOOK).await;
+            tokio::time::sleep(LOCK_POLL_INTERVAL).await;
         }
     }
 
@@ -278,12 +291,12 @@ impl Sessions {
         Gateway::new(self.link.subscribe(), session, epoch)
     }
 
-    /// Work on a whole tree.
-    async fn heavy<T: Send + 'static>(
+    /// Runs a blocking operation on a whole tree, at most [`TREE_JOBS_MAX`] at a time.
+    async fn run_tree_job<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
-        let _turn = self.heavy.acquire().await;
+        let _permit = self.tree_jobs.acquire().await;
         blocking(work).await
     }
 }

@@ -1,5 +1,9 @@
-//! All of the agent's operations on files that a runner can change. For an isolated runner a [`worker`](super::worker) performs them
-//! under the runner's account, else this process does. Everything here blocks.
+//! All of the agent's operations on files that a runner can change. Each operation is called a job. If the runner is isolated under
+//! its own Unix account, a [`worker`](super::worker) process performs the job under that account; otherwise this process does.
+//! Everything here blocks.
+//!
+//! Several jobs concern checkpoints, the snapshots of a session's work tree. A vault is the local repository that holds their
+//! objects, and a pack is a file of such objects for the store on the nodes.
 
 use std::fs::{self, File};
 use std::io;
@@ -10,7 +14,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, from_value, to_value};
-use stratavore_adapter::questions::{self, Answer, Found};
+use stratavore_adapter::questions::{self, Answer, QuestionState};
 use stratavore_adapter::{Home, Kind, Status};
 use stratavore_checkpoint::{Checkpoint, History, Pack, Settings, Take, Taken, Vault};
 
@@ -20,16 +24,17 @@ use super::worker::{Outcome, Workers};
 use super::{Error, session_dir};
 use crate::account::Account;
 
-/// Timeouts for a job on a few files, and for one on a whole tree, for which git may need two hours.
-const BRIEF: Duration = Duration::from_mins(1);
-const LONG: Duration = Duration::from_hours(3);
+/// The timeouts for a job on a few files, and for a job on a whole tree, for which git may need two hours.
+const SHORT_TIMEOUT: Duration = Duration::from_mins(1);
+const LONG_TIMEOUT: Duration = Duration::from_hours(3);
 const OPEN: &str = "open";
 
-/// The owner of the files: an account, or by default the agent.
+/// Performs jobs as the owner of the files: a Unix account, or by default the agent itself.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Owner(Option<Arc<Workers>>);
 
-/// Generates an [`Owner`] method for each function, and [`perform`] for the worker.
+/// For each listed function, generates a method of [`Owner`] that runs it as the files' owner. Also generates [`perform`], with
+/// which a worker runs a job by its name.
 macro_rules! jobs {
     ($($limit:ident $name:ident($($argument:ident: $type:ty),+) -> $outcome:ty;)*) => {
         impl Owner {
@@ -56,29 +61,29 @@ macro_rules! jobs {
 }
 
 jobs! {
-    BRIEF status(kind: Kind, dir: PathBuf) -> Status;
-    BRIEF transcripts(kind: Kind, dir: PathBuf) -> Vec<(String, u64)>;
-    BRIEF questions(kind: Kind, dir: PathBuf, known: Vec<String>) -> Vec<Found>;
-    BRIEF deliver_answer(dir: PathBuf, key: String, answer: Answer) -> ();
-    BRIEF forget_question(dir: PathBuf, key: String) -> ();
-    BRIEF note_wait(dir: PathBuf, what: String) -> ();
-    BRIEF clear_conversation(kind: Kind, dir: PathBuf) -> ();
-    BRIEF install_home(content: Vec<u8>, dir: PathBuf) -> ();
-    BRIEF install_memory(changes: Vec<Change>, dir: PathBuf, record: PathBuf) -> ();
-    BRIEF changed_memory(dir: PathBuf, record: PathBuf, secrets: Vec<String>) -> (Change, StoredMemory);
-    BRIEF settings(tree: PathBuf) -> Settings;
-    BRIEF create_dir(dir: PathBuf) -> ();
-    BRIEF rename(from: PathBuf, to: PathBuf) -> ();
-    BRIEF pack_path(vault: PathBuf, pack: Pack) -> PathBuf;
-    BRIEF remove_packs(vault: PathBuf, packs: Vec<Pack>) -> ();
-    LONG remove(dir: PathBuf) -> ();
-    LONG remove_tree(tree: PathBuf) -> ();
-    LONG worktree(source: PathBuf, tree: PathBuf, branch: String) -> ();
-    LONG take(subject: Subject, histories: Vec<History>, status_writer: StatusWriter) -> Option<Taken>;
-    LONG missing(vault: PathBuf, checkpoint: Checkpoint) -> Vec<Pack>;
-    LONG restore(target: Target, checkpoint: Checkpoint, status_writer: StatusWriter) -> ();
-    LONG rewind(vault: PathBuf, to: Checkpoint, present: Checkpoint, tree: PathBuf) -> ();
-    LONG prune(vault: PathBuf, keep: [Checkpoint; 2]) -> ();
+    SHORT_TIMEOUT status(kind: Kind, dir: PathBuf) -> Status;
+    SHORT_TIMEOUT transcripts(kind: Kind, dir: PathBuf) -> Vec<(String, u64)>;
+    SHORT_TIMEOUT questions(kind: Kind, dir: PathBuf, known: Vec<String>) -> Vec<QuestionState>;
+    SHORT_TIMEOUT deliver_answer(dir: PathBuf, key: String, answer: Answer) -> ();
+    SHORT_TIMEOUT forget_question(dir: PathBuf, key: String) -> ();
+    SHORT_TIMEOUT post_terminal_question(dir: PathBuf, what: String) -> ();
+    SHORT_TIMEOUT clear_conversation(kind: Kind, dir: PathBuf) -> ();
+    SHORT_TIMEOUT install_home(content: Vec<u8>, dir: PathBuf) -> ();
+    SHORT_TIMEOUT install_memory(changes: Vec<Change>, dir: PathBuf, record: PathBuf) -> ();
+    SHORT_TIMEOUT changed_memory(dir: PathBuf, record: PathBuf, secrets: Vec<String>) -> (Change, StoredMemory);
+    SHORT_TIMEOUT settings(tree: PathBuf) -> Settings;
+    SHORT_TIMEOUT create_dir(dir: PathBuf) -> ();
+    SHORT_TIMEOUT rename(from: PathBuf, to: PathBuf) -> ();
+    SHORT_TIMEOUT pack_path(vault: PathBuf, pack: Pack) -> PathBuf;
+    SHORT_TIMEOUT remove_packs(vault: PathBuf, packs: Vec<Pack>) -> ();
+    LONG_TIMEOUT remove(dir: PathBuf) -> ();
+    LONG_TIMEOUT remove_tree(tree: PathBuf) -> ();
+    LONG_TIMEOUT worktree(source: PathBuf, tree: PathBuf, branch: String) -> ();
+    LONG_TIMEOUT take(checkpoint_source: CheckpointSource, histories: Vec<History>, status_writer: StatusWriter) -> Option<Taken>;
+    LONG_TIMEOUT missing(vault: PathBuf, checkpoint: Checkpoint) -> Vec<Pack>;
+    LONG_TIMEOUT restore(target: RestoreTarget, checkpoint: Checkpoint, status_writer: StatusWriter) -> ();
+    LONG_TIMEOUT rewind(vault: PathBuf, to: Checkpoint, present: Checkpoint, tree: PathBuf) -> ();
+    LONG_TIMEOUT prune(vault: PathBuf, keep: [Checkpoint; 2]) -> ();
 }
 
 impl Owner {
@@ -90,15 +95,15 @@ impl Owner {
         self.0.as_ref().map(|workers| &workers.account)
     }
 
-    /// A regular file.
+    /// Opens a regular file with the owner's permissions.
     pub(super) fn open(&self, path: &Path, access: Access) -> io::Result<File> {
         let Some(workers) = &self.0 else { return open(path, access) };
-        let (_, file) = workers.call(OPEN, to_value((path, access))?, BRIEF)?;
+        let (_, file) = workers.call(OPEN, to_value((path, access))?, SHORT_TIMEOUT)?;
         file.ok_or_else(|| io::Error::other("the agent has too many open files"))
     }
 }
 
-/// To write, the file and its directory are made if they are missing.
+/// How to open a file. For writing, a missing file and its directory are created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Access {
     Read,
@@ -108,19 +113,22 @@ pub(super) enum Access {
 
 /// What a checkpoint is taken of.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Subject {
+pub(super) struct CheckpointSource {
     pub(super) vault: PathBuf,
     pub(super) tree: PathBuf,
-    /// The program and its private home.
+    /// The kind of agent program, and the session's directory for that program's own files.
     pub(super) agent: Option<(Kind, PathBuf)>,
+    /// The newest permanent checkpoint, on which the new one builds.
     pub(super) base: Option<Checkpoint>,
+    /// The newest checkpoint, which may be a temporary one.
     pub(super) last: Option<Checkpoint>,
+    /// Changed files that contain one of these values are left out.
     pub(super) secrets: Vec<String>,
 }
 
 /// Where a checkpoint is restored.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Target {
+pub(super) struct RestoreTarget {
     pub(super) vault: PathBuf,
     pub(super) tree: PathBuf,
     pub(super) agent: PathBuf,
@@ -140,7 +148,7 @@ fn open(path: &Path, access: Access) -> io::Result<File> {
     if file.metadata()?.is_file() {
         Ok(file)
     } else {
-        Err(io::Error::other(format!("{} is no regular file", path.display())))
+        Err(io::Error::other(format!("{} is not a regular file", path.display())))
     }
 }
 
@@ -148,8 +156,8 @@ fn status(kind: Kind, dir: PathBuf) -> Result<Status, Error> {
     Ok(kind.status(&dir))
 }
 
-fn questions(kind: Kind, dir: PathBuf, known: Vec<String>) -> Result<Vec<Found>, Error> {
-    Ok(questions::survey(kind, &dir, &known))
+fn questions(kind: Kind, dir: PathBuf, known: Vec<String>) -> Result<Vec<QuestionState>, Error> {
+    Ok(questions::list(kind, &dir, &known))
 }
 
 fn deliver_answer(dir: PathBuf, key: String, answer: Answer) -> Result<(), Error> {
@@ -157,24 +165,24 @@ fn deliver_answer(dir: PathBuf, key: String, answer: Answer) -> Result<(), Error
 }
 
 fn forget_question(dir: PathBuf, key: String) -> Result<(), Error> {
-    questions::forget(&dir, &key);
+    questions::remove(&dir, &key);
     Ok(())
 }
 
-fn note_wait(dir: PathBuf, what: String) -> Result<(), Error> {
-    questions::note_wait(&dir, &what).map_err(|error| Error::Failed(error.to_string()))
+fn post_terminal_question(dir: PathBuf, what: String) -> Result<(), Error> {
+    questions::post_terminal_question(&dir, &what).map_err(|error| Error::Failed(error.to_string()))
 }
 
-/// With their lengths.
+/// Lists the transcripts with their lengths.
 fn transcripts(kind: Kind, dir: PathBuf) -> Result<Vec<(String, u64)>, Error> {
-    let measured = |name: String| fs::metadata(dir.join(&name)).ok().map(|found| (name, found.len()));
-    Ok(kind.transcripts(&dir).into_iter().filter_map(measured).collect())
+    let with_length = |name: String| fs::metadata(dir.join(&name)).ok().map(|found| (name, found.len()));
+    Ok(kind.transcripts(&dir).into_iter().filter_map(with_length).collect())
 }
 
-/// Removes the transcripts, and what describes an earlier run.
+/// Removes the transcripts, and the files that describe an earlier run of the program.
 fn clear_conversation(kind: Kind, dir: PathBuf) -> Result<(), Error> {
     fs::create_dir_all(&dir)?;
-    stratavore_adapter::forget_state(&dir);
+    stratavore_adapter::remove_run_state(&dir);
     Ok(kind.transcripts(&dir).iter().try_for_each(|name| fs::remove_file(dir.join(name)))?)
 }
 
@@ -210,11 +218,11 @@ fn remove(dir: PathBuf) -> Result<(), Error> {
     Ok(session_dir::remove(&dir)?)
 }
 
-/// Also removes what an agent killed during a restore left beside the tree.
+/// Removes a work tree, and the temporary directories that an interrupted restore has left beside it.
 fn remove_tree(tree: PathBuf) -> Result<(), Error> {
-    let beside = tree.with_file_name("").read_dir()?.flatten();
-    let torn = beside.filter(|entry| entry.file_name().to_string_lossy().starts_with(".stratavore-"));
-    Ok(torn.map(|entry| entry.path()).chain([tree]).try_for_each(|dir| session_dir::remove(&dir))?)
+    let siblings = tree.with_file_name("").read_dir()?.flatten();
+    let leftovers = siblings.filter(|entry| entry.file_name().to_string_lossy().starts_with(".stratavore-"));
+    Ok(leftovers.map(|entry| entry.path()).chain([tree]).try_for_each(|dir| session_dir::remove(&dir))?)
 }
 
 fn worktree(source: PathBuf, tree: PathBuf, branch: String) -> Result<(), Error> {
@@ -222,11 +230,11 @@ fn worktree(source: PathBuf, tree: PathBuf, branch: String) -> Result<(), Error>
 }
 
 fn take(
-    subject: Subject,
+    checkpoint_source: CheckpointSource,
     histories: Vec<History>,
     status_writer: StatusWriter,
 ) -> Result<Option<Taken>, Error> {
-    let Subject { vault, tree, agent, base, last, secrets } = &subject;
+    let CheckpointSource { vault, tree, agent, base, last, secrets } = &checkpoint_source;
     let agent_dir = agent.as_ref().map(|(_, dir)| dir.as_path());
     let agent_files = &agent.as_ref().map(|(kind, dir)| kind.agent_files(dir)).unwrap_or_default();
     let (base, last) = (base.as_ref(), last.as_ref());
@@ -239,7 +247,7 @@ fn missing(vault: PathBuf, checkpoint: Checkpoint) -> Result<Vec<Pack>, Error> {
 }
 
 fn restore(
-    Target { vault, tree, agent, branch }: Target,
+    RestoreTarget { vault, tree, agent, branch }: RestoreTarget,
     checkpoint: Checkpoint,
     status_writer: StatusWriter,
 ) -> Result<(), Error> {

@@ -1,5 +1,8 @@
-//! Prepares a session run before its program starts: brings the conversation, the user's settings and the tree to this host. An agent
-//! that is killed meanwhile starts over, so each step may already be done.
+//! Prepares one run of a session before its program starts: brings the conversation, the user's settings and the work tree to this
+//! host. If the agent is killed meanwhile, the next agent starts over, so each step must cope with having been done already.
+//!
+//! The conversation comes from the journals (append-only logs) of the session's earlier runs, and the tree from a checkpoint (a
+//! snapshot). The store on the nodes has both. The result is recorded in the run's plan, which the runner reads.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,12 +14,12 @@ use stratavore_proto::v1::host_call::Call;
 use stratavore_proto::v1::{OpenStay, Workspace};
 
 use super::journal::{self, Journal};
-use super::owner::Target;
-use super::{Error, Gateway, Plan, SessionDir, SessionRun, Sessions, blocking, memory, now_ms};
+use super::owner::RestoreTarget;
+use super::{Error, Gateway, RunPlan, SessionDir, SessionRun, Sessions, blocking, memory, now_ms};
 
-/// How long the previous host, while it is responsive, is given to store the end of its session run.
-const TIMEOUT: Duration = Duration::from_secs(120);
-const ASK_AGAIN: Duration = Duration::from_millis(100);
+/// How long the previous host may take to store the end of its run, as long as that host is reachable.
+const PREVIOUS_HOST_TIMEOUT: Duration = Duration::from_secs(120);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 const MOVED: &str = "Continue. The session was moved to another machine.";
 const INTERRUPTED: &str = "Continue. The session was interrupted and has been started again.";
 const LACK_OF_MEMORY: &str = " It was stopped because its machine ran short of memory.";
@@ -25,68 +28,80 @@ struct Preparation<'a> {
     sessions: &'a Arc<Sessions>,
     session_dir: &'a SessionDir,
     gateway: &'a Gateway,
-    plan: Plan,
-    /// For the journal.
+    plan: RunPlan,
+    /// The records to append to the new journal.
     records: Vec<Record>,
 }
 
-/// The plan, ready.
+/// Prepares the run, and returns its plan marked as ready.
 pub(super) async fn prepare(
     sessions: &Arc<Sessions>,
     session_dir: &SessionDir,
-    plan: Plan,
+    plan: RunPlan,
     gateway: &Gateway,
-) -> Result<Plan, Error> {
-    // This host's part of the session must be stored before the store is asked where the conversation ends.
-    if let Err(error) = Box::pin(sessions.settle(session_dir)).await {
-        gateway.status_writer.say(&format!("its last run on this host is not completely stored: {error}"));
+) -> Result<RunPlan, Error> {
+    // The data of earlier runs on this host must be in the store before a node decides where the conversation ends.
+    if let Err(error) = Box::pin(sessions.upload_missing_runs(session_dir)).await {
+        gateway
+            .status_writer
+            .write_line(&format!("its last run on this host is not completely stored: {error}"));
     }
-    let mut work = Preparation { sessions, session_dir, gateway, plan, records: Vec::new() };
-    let journal = work.conversation().await?;
-    if work.plan.after_lack_of_memory {
-        work.note("it was stopped because its host ran short of memory, and goes on now".into());
+    let mut preparation = Preparation { sessions, session_dir, gateway, plan, records: Vec::new() };
+    let journal = preparation.fetch_conversation().await?;
+    if preparation.plan.after_lack_of_memory {
+        preparation.note("it was stopped because its host ran short of memory, and goes on now".into());
     }
-    let stays = Box::pin(work.tree(&journal)).await?;
-    work.home().await?;
-    work.first_message(&journal, stays);
-    let Preparation { plan, records, .. } = work;
+    let is_same_tree = Box::pin(preparation.prepare_tree(&journal)).await?;
+    preparation.install_user_files().await?;
+    preparation.choose_first_message(&journal, is_same_tree);
+    let Preparation { plan, records, .. } = preparation;
     let session_run = SessionRun::load_with(sessions, session_dir, gateway.clone(), plan.clone()).await?;
     let has_checkpoint =
         session_run.journal(|_, journal| journal.append(records).map(|()| journal.last.is_some())).await?;
     if !has_checkpoint && let Err(error) = session_run.checkpoint(Why::Start).await {
         gateway
             .status_writer
-            .say(&format!("the files are not stored, so they exist on this host only: {error}"));
+            .write_line(&format!("the files are not stored, so they exist on this host only: {error}"));
     }
     session_run.journal(|session_run, _| session_run.estimate(true)).await?;
-    gateway.abandon.run_until_cancelled(sessions.meter.flush(&plan.runner)).await.ok_or(Error::Abandoned)?;
-    Ok(Plan { ready: true, ..plan })
+    gateway
+        .cancellation
+        .run_until_cancelled(sessions.meter.flush(&plan.runner))
+        .await
+        .ok_or(Error::RunnerEnded)?;
+    Ok(RunPlan { ready: true, ..plan })
 }
 
 impl Preparation<'_> {
-    /// Shown on the terminal, and kept in the transcript.
+    /// Shows a message on the runner's terminal, and adds it to the conversation.
     fn note(&mut self, text: String) {
-        self.gateway.status_writer.say(&text);
+        self.gateway.status_writer.write_line(&text);
         self.records.push(Record::Said { role: "note".into(), text });
     }
 
-    async fn conversation(&mut self) -> Result<Journal, Error> {
+    /// Asks a node where the conversation continues, downloads the earlier journals, and writes the program's transcripts from
+    /// them.
+    async fn fetch_conversation(&mut self) -> Result<Journal, Error> {
         let began = Instant::now();
         let first = loop {
-            match self.gateway.once(Call::Open(OpenStay { impatient: began.elapsed() > TIMEOUT })).await {
-                Err(Error::Passing(why)) => self.gateway.status_writer.waits(&why),
+            match self
+                .gateway
+                .call_once(Call::Open(OpenStay { impatient: began.elapsed() > PREVIOUS_HOST_TIMEOUT }))
+                .await
+            {
+                Err(Error::Transient(why)) => self.gateway.status_writer.report_wait(&why),
                 answer => break answer?.data,
             }
-            tokio::time::sleep(ASK_AGAIN + began.elapsed().min(TIMEOUT) / 32).await;
+            tokio::time::sleep(RETRY_DELAY + began.elapsed().min(PREVIOUS_HOST_TIMEOUT) / 32).await;
         };
         let Some(Record::Begin(begin)) = Record::read(&first) else {
             return Err(Error::Failed(
                 "the node's answer cannot be read; is this agent older than the nodes?".into(),
             ));
         };
-        let own = self.session_dir.journal(self.plan.epoch);
-        if !own.metadata().is_ok_and(|meta| meta.len() >= first.len() as u64) {
-            tokio::fs::write(own, first).await?;
+        let journal_path = self.session_dir.journal(self.plan.epoch);
+        if !journal_path.metadata().is_ok_and(|meta| meta.len() >= first.len() as u64) {
+            tokio::fs::write(journal_path, first).await?;
         }
         self.plan.person = begin.person;
         let mut next = begin.after;
@@ -100,46 +115,54 @@ impl Preparation<'_> {
             )
             .await?;
             self.plan.parts.insert(0, part);
-            next = blocking(move || after(&path)).await?.filter(|before| before.epoch < part.epoch);
+            next =
+                blocking(move || read_predecessor(&path)).await?.filter(|before| before.epoch < part.epoch);
         }
         let (session_dir, plan) = (self.session_dir.clone(), self.plan.clone());
         self.sessions
-            .heavy(move || {
-                journal::lay_out(&session_dir, &plan)?;
+            .run_tree_job(move || {
+                journal::restore_transcripts(&session_dir, &plan)?;
                 Ok(Journal::open(&session_dir, &plan)?)
             })
             .await
     }
 
-    /// Finds or creates the work tree; returns whether it is the one that the last session run left.
-    async fn tree(&mut self, journal: &Journal) -> Result<bool, Error> {
+    /// Finds or creates the work tree. Returns whether it is the tree that the previous run left on this host.
+    async fn prepare_tree(&mut self, journal: &Journal) -> Result<bool, Error> {
         let workspace = Workspace::try_from(self.plan.workspace).unwrap_or_default();
-        // Isolated users share a directory only when they ask for that.
+        // A session that is isolated under a Unix account works in the project's own directory only if the user has asked for that.
         let in_place = workspace == Workspace::Path
             || (workspace == Workspace::Unspecified && self.plan.account.is_none());
-        let worked = journal.before.as_ref().map(|before| before.epoch);
-        let left =
-            self.session_dir.plans().into_iter().find(|plan| Some(plan.epoch) == worked && plan.has_tree());
-        let left = left.filter(|left| left.account == self.plan.account);
-        if let Some(left) = left.filter(|left| in_place || self.session_dir.owns(&left.start.tree)) {
-            self.plan.start.tree = left.start.tree;
+        let previous_epoch = journal.previous_run.as_ref().map(|before| before.epoch);
+        let previous_plan = self
+            .session_dir
+            .plans()
+            .into_iter()
+            .find(|plan| Some(plan.epoch) == previous_epoch && plan.has_tree());
+        let previous_plan = previous_plan.filter(|previous_plan| previous_plan.account == self.plan.account);
+        if let Some(previous_plan) =
+            previous_plan.filter(|previous_plan| in_place || self.session_dir.owns(&previous_plan.start.tree))
+        {
+            self.plan.start.tree = previous_plan.start.tree;
             return Ok(true);
         }
-        Box::pin(self.make_room()).await?;
-        let (source, own, owner) =
+        Box::pin(self.clear_old_tree()).await?;
+        let (source, session_tree, owner) =
             (self.plan.workdir.clone(), self.session_dir.tree(), self.session_dir.owner.clone());
         let branch = format!("stratavore/{}", self.plan.start.name);
-        self.plan.start.tree.clone_from(&own);
-        self.say_what_is_missing(journal);
+        self.plan.start.tree.clone_from(&session_tree);
+        self.warn_of_lost_changes(journal);
         match journal.last.clone() {
-            Some(mark) => self.restore(mark.checkpoint, worked.is_none().then_some(branch)).await?,
-            None if workspace == Workspace::Scratch => blocking(move || owner.create_dir(own)).await?,
+            Some(mark) => self.restore(mark.checkpoint, previous_epoch.is_none().then_some(branch)).await?,
+            None if workspace == Workspace::Scratch => {
+                blocking(move || owner.create_dir(session_tree)).await?
+            }
             None if !source.is_dir() => {
                 self.gateway
                     .status_writer
-                    .say(&format!("this host has no {}: fetching it", source.display()));
+                    .write_line(&format!("this host has no {}: fetching it", source.display()));
                 let checkpoint: Checkpoint =
-                    serde_json::from_slice(&self.gateway.ask(Call::Borrow(true)).await?.data)?;
+                    serde_json::from_slice(&self.gateway.call_with_retry(Call::Borrow(true)).await?.data)?;
                 self.restore(checkpoint.clone(), Some(branch)).await?;
                 self.records.push(Record::Checkpoint(Box::new(Mark {
                     turn: journal.turns,
@@ -153,7 +176,8 @@ impl Preparation<'_> {
                 return Ok(false);
             }
             None => {
-                let made = self.sessions.heavy(move || owner.worktree(source, own, branch)).await;
+                let made =
+                    self.sessions.run_tree_job(move || owner.worktree(source, session_tree, branch)).await;
                 made.map_err(|error| match &self.plan.account {
                     Some(account) => Error::Failed(format!(
                         "{error}; next: let uid {} read the project's directory, or launch with --from",
@@ -171,32 +195,34 @@ impl Preparation<'_> {
         Ok(false)
     }
 
-    /// Moves the tree of an earlier session run out of the way. It is removed only if the store has all its files.
-    async fn make_room(&self) -> Result<(), Error> {
-        let own = self.session_dir.tree();
-        let users: Vec<_> = self
+    /// Moves the tree of an earlier run out of the way. That tree is deleted only if the store has all its files; otherwise it is
+    /// renamed.
+    async fn clear_old_tree(&self) -> Result<(), Error> {
+        let session_tree = self.session_dir.tree();
+        let earlier_plans: Vec<_> = self
             .session_dir
             .plans()
             .into_iter()
-            .filter(|plan| plan.ready && plan.start.tree == own)
+            .filter(|plan| plan.ready && plan.start.tree == session_tree)
             .collect();
-        // It is there if the last agent was killed in the middle of this.
-        let moved = users.last().map(|last| own.with_extension(last.epoch.to_string()));
-        let mut aside = moved.filter(|moved| moved.exists()).unwrap_or_default();
-        if let Some(last) = users.last().filter(|last| last.has_tree()) {
-            let stored = self.sessions.last_stored(self.session_dir, last.clone()).await;
+        // The renamed tree already exists if the previous agent was killed in this function.
+        let moved = earlier_plans.last().map(|last| session_tree.with_extension(last.epoch.to_string()));
+        let mut renamed_tree = moved.filter(|moved| moved.exists()).unwrap_or_default();
+        if let Some(last) = earlier_plans.last().filter(|last| last.has_tree()) {
+            let stored = self.sessions.ensure_stored_checkpoint(self.session_dir, last.clone()).await;
             if !stored.is_ok_and(|checkpoint| checkpoint.left_out.is_empty()) {
-                aside = own.with_extension(last.epoch.to_string());
-                let (owner, from, to) = (self.session_dir.owner.clone(), own.clone(), aside.clone());
+                renamed_tree = session_tree.with_extension(last.epoch.to_string());
+                let (owner, from, to) =
+                    (self.session_dir.owner.clone(), session_tree.clone(), renamed_tree.clone());
                 blocking(move || owner.rename(from, to)).await?;
             }
         }
-        for mut plan in users {
-            plan.start.tree.clone_from(&aside);
+        for mut plan in earlier_plans {
+            plan.start.tree.clone_from(&renamed_tree);
             self.session_dir.save(&plan).await?;
         }
         let owner = self.session_dir.owner.clone();
-        self.sessions.heavy(move || owner.remove_tree(own)).await
+        self.sessions.run_tree_job(move || owner.remove_tree(session_tree)).await
     }
 
     async fn restore(&mut self, checkpoint: Checkpoint, branch: Option<String>) -> Result<(), Error> {
@@ -204,7 +230,7 @@ impl Preparation<'_> {
             self.note(format!("not brought along: {}", checkpoint.left_out.join(", ")));
         }
         let (session_dir, status_writer) = (self.session_dir.clone(), self.gateway.status_writer.for_job());
-        let target = Target {
+        let target = RestoreTarget {
             vault: session_dir.vault(),
             tree: session_dir.tree(),
             agent: session_dir.agent(),
@@ -214,8 +240,9 @@ impl Preparation<'_> {
         self.sessions.with_fetched(self.gateway, (self.session_dir, &self.plan), checkpoint, restore).await
     }
 
-    fn say_what_is_missing(&mut self, journal: &Journal) {
-        let Some(before) = &journal.before else { return };
+    /// Warns the user if the newest checkpoint lacks changes that the session has made.
+    fn warn_of_lost_changes(&mut self, journal: &Journal) {
+        let Some(before) = &journal.previous_run else { return };
         let Some(mark) = &journal.last else {
             return self
                 .note("no checkpoint was stored: what the session has done to files is missing here".into());
@@ -231,7 +258,8 @@ impl Preparation<'_> {
         }
     }
 
-    async fn home(&mut self) -> Result<(), Error> {
+    /// Installs the user's settings for the agent program, and the program's memory files.
+    async fn install_user_files(&mut self) -> Result<(), Error> {
         if !self.plan.home.is_empty() {
             let content = remote::get_all(self.gateway, &names::shared(&self.plan.project, &self.plan.home))
                 .await?
@@ -248,32 +276,33 @@ impl Preparation<'_> {
         }
     }
 
-    fn first_message(&mut self, journal: &Journal, stays: bool) {
+    /// Decides which conversation the program resumes, and whether it is told to continue an interrupted turn.
+    fn choose_first_message(&mut self, journal: &Journal, is_same_tree: bool) {
         let summary = journal.reader.summary();
         let start = &mut self.plan.start;
         (start.dir, start.own_id, start.model) = (self.session_dir.agent(), summary.own_id, summary.model);
-        let Some(before) = journal.before.as_ref().filter(|_| start.own_id.is_some()) else { return };
+        let Some(before) = journal.previous_run.as_ref().filter(|_| start.own_id.is_some()) else { return };
         let is_same_runner = self.plan.runner.starts_with(&before.runner);
         if is_same_runner {
             start.message = None;
         }
         if start.message.is_none() && before.cut.unwrap_or(summary.in_turn) {
-            let doubt = if stays || before.cut.is_some() {
+            let warning = if is_same_tree || before.cut.is_some() {
                 ""
             } else {
                 " Your last changes to files may be missing: check them."
             };
             let why = if self.plan.after_lack_of_memory { LACK_OF_MEMORY } else { "" };
-            start.message = Some([if stays { INTERRUPTED } else { MOVED }, why, doubt].concat());
+            start.message = Some([if is_same_tree { INTERRUPTED } else { MOVED }, why, warning].concat());
         } else if is_same_runner && start.mode == Mode::Task && before.by_itself {
             // `restart` and `--restart` of a finished task run it again, in a new conversation.
-            (start.anew, start.session) = (true, uuid::Uuid::new_v4().to_string());
+            (start.new_conversation, start.session) = (true, uuid::Uuid::new_v4().to_string());
         }
     }
 }
 
-/// The point at which the journal in this file resumes the conversation.
-fn after(path: &std::path::Path) -> Result<Option<Point>, Error> {
+/// Reads from the first record of a journal which earlier journal it continues, and at which offset.
+fn read_predecessor(path: &std::path::Path) -> Result<Option<Point>, Error> {
     let mut line = Vec::new();
     std::io::BufRead::read_until(&mut std::io::BufReader::new(std::fs::File::open(path)?), b'\n', &mut line)?;
     match Record::read(&line) {

@@ -1,5 +1,8 @@
-//! Handles memory pressure: reports it to the cluster, so that it places nothing here, and then parks sessions. Parking needs no node:
-//! the end is reported like any other, and the cluster infers from its reason that the session continues.
+//! Handles memory pressure on this host. When memory is low, the agent tells the cluster, which then places nothing here. When it
+//! is critical, the agent parks sessions: it stops them so that they continue later or elsewhere.
+//!
+//! Parking needs no node. The runner's end is reported like any other, and the cluster sees from its reason that the session must
+//! continue.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -22,36 +25,39 @@ use crate::shim::identity::Identity;
 const REASON: &str = "memory_pressure";
 /// The next check comes before the available memory could be used up at this rate.
 const GROWTH_BYTES_PER_MS: u64 = 4 << 20;
-const LOOK_MIN: Duration = Duration::from_millis(100);
-const LOOK_MAX: Duration = Duration::from_secs(2);
-/// Pressure lasts this long after the last low reading: longer than a parked session first waits, so that it tries another host.
-const HOLD: Duration = Duration::from_secs(10);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(2);
+/// Pressure is reported for this long after the last low reading. That is longer than the cluster first waits to restart a parked
+/// session, so the session goes to another host.
+const PRESSURE_DURATION: Duration = Duration::from_secs(10);
 /// A session that has not ended in this time no longer delays parking the next one.
-const ENDING: Duration = Duration::from_secs(5);
-/// A hello clears the pressure, so it is reported repeatedly.
-const TELL_AGAIN: Duration = Duration::from_secs(3);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The cluster forgets the pressure whenever the agent reconnects, so the report is repeated at this interval.
+const REPORT_INTERVAL: Duration = Duration::from_secs(3);
 
-/// The lowest rank is parked first.
+/// The session with the lowest rank is parked first: the lowest priority, and within a priority the newest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rank {
     pub(super) priority: i32,
     pub(super) created_ms: Reverse<i64>,
 }
 
-/// Runs for the agent's life.
+/// Runs as long as the agent does.
 pub(super) async fn run(sessions: Arc<Sessions>, gauge: Gauge) {
-    let (pressed, told) = watch::channel(false);
-    tokio::spawn(tell(Arc::clone(&sessions), told));
-    let (mut low_at, mut asked, mut first) = (None, BTreeMap::new(), Vec::new());
+    let (pressure, pressure_receiver) = watch::channel(false);
+    tokio::spawn(report_pressure(Arc::clone(&sessions), pressure_receiver));
+    let (mut last_low_at, mut stopping, mut next_to_park) = (None, BTreeMap::new(), Vec::new());
     loop {
-        // Before the reading: sessions that have ended by now have released their memory.
+        // The sessions are listed before the memory is read, so that the reading includes what ended sessions have released.
         let running = running(&sessions);
-        let (own, gauge, before) = (Arc::clone(&sessions), gauge.clone(), std::mem::take(&mut first));
-        first = running.iter().take(FIRST_SCORES.len()).map(|(rank, key, _)| (*rank, key.clone())).collect();
-        let now_first = first.clone();
+        let (cloned, gauge, before) =
+            (Arc::clone(&sessions), gauge.clone(), std::mem::take(&mut next_to_park));
+        next_to_park =
+            running.iter().take(FIRST_SCORES.len()).map(|(rank, key, _)| (*rank, key.clone())).collect();
+        let current = next_to_park.clone();
         let read = blocking(move || {
-            if before != now_first {
-                rescore(&own, &before, &now_first);
+            if before != current {
+                rescore(&cloned, &before, &current);
             }
             Ok(gauge.read())
         });
@@ -59,26 +65,28 @@ pub(super) async fn run(sessions: Arc<Sessions>, gauge: Gauge) {
         let levels = readings.iter().map(|memory| memory.level(sessions.config.memory_reserve_percent));
         let level = levels.max().unwrap_or(Level::Enough);
         let available = readings.iter().map(|memory| memory.available).min().unwrap_or(u64::MAX);
-        low_at = (level >= Level::Low).then(Instant::now).or(low_at);
-        let is_pressed = low_at.is_some_and(|at| at.elapsed() < HOLD);
-        pressed.send_if_modified(|was| std::mem::replace(was, is_pressed) != is_pressed);
-        asked.retain(|key, _| running.iter().any(|(_, other, _)| other == key));
+        last_low_at = (level >= Level::Low).then(Instant::now).or(last_low_at);
+        let is_under_pressure = last_low_at.is_some_and(|at| at.elapsed() < PRESSURE_DURATION);
+        pressure.send_if_modified(|was| std::mem::replace(was, is_under_pressure) != is_under_pressure);
+        stopping.retain(|key, _| running.iter().any(|(_, other, _)| other == key));
         if level >= Level::Critical {
-            park(&running, &mut asked, level == Level::Exhausted, available);
+            park(&running, &mut stopping, level == Level::Exhausted, available);
         }
-        let look = Duration::from_millis(available / GROWTH_BYTES_PER_MS).clamp(LOOK_MIN, LOOK_MAX);
-        tokio::time::sleep(if running.is_empty() { look.max(LOOK_MAX / 2) } else { look }).await;
+        let interval = Duration::from_millis(available / GROWTH_BYTES_PER_MS)
+            .clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX);
+        tokio::time::sleep(if running.is_empty() { interval.max(POLL_INTERVAL_MAX / 2) } else { interval })
+            .await;
     }
 }
 
 /// The sessions whose processes are running, in parking order.
 fn running(sessions: &Sessions) -> Vec<(Rank, RunnerKey, Client)> {
-    let lives = |client: &Client| {
+    let is_running = |client: &Client| {
         !matches!(client.observation().state(), RunnerState::Terminated | RunnerState::Failed)
     };
     let with_client = |(runner, rank): (&String, &Rank)| {
         let key = runner.parse().ok()?;
-        let client = sessions.registry.client(&key).filter(lives)?;
+        let client = sessions.registry.client(&key).filter(is_running)?;
         Some((*rank, key, client))
     };
     let mut running: Vec<_> = locked(&sessions.ranks).iter().filter_map(with_client).collect();
@@ -86,30 +94,35 @@ fn running(sessions: &Sessions) -> Vec<(Rank, RunnerKey, Client)> {
     running
 }
 
-/// One at a time, since one may be enough.
+/// Parks one session at a time, since one may free enough. `stopping` has the time at which each was asked to stop. `force` kills
+/// it at once.
 fn park(
     running: &[(Rank, RunnerKey, Client)],
-    asked: &mut BTreeMap<RunnerKey, Instant>,
+    stopping: &mut BTreeMap<RunnerKey, Instant>,
     force: bool,
     available: u64,
 ) {
-    let ending = running.iter().find(|(_, key, _)| asked.get(key).is_some_and(|at| at.elapsed() < ENDING));
-    let next = || running.iter().find(|(_, key, _)| !asked.contains_key(key));
+    let ending =
+        running.iter().find(|(_, key, _)| stopping.get(key).is_some_and(|at| at.elapsed() < STOP_TIMEOUT));
+    let next = || running.iter().find(|(_, key, _)| !stopping.contains_key(key));
     let Some((_, key, client)) = ending.or_else(next).filter(|_| force || ending.is_none()) else { return };
-    asked.entry(key.clone()).or_insert_with(|| {
+    stopping.entry(key.clone()).or_insert_with(|| {
         warn!(runner = %key, available_mib = available >> 20, "memory runs short, so this session is parked");
         Instant::now()
     });
     let client = client.clone();
-    // An unresponsive shim must not delay the next check.
+    // The runner's shim (the process that supervises it) may not respond, and must not delay the next check.
     tokio::spawn(async move { client.stop(force, REASON).await });
 }
 
-/// Makes the kernel prefer the sessions that would be parked next, in case it has to be quicker than this loop. Blocks.
-fn rescore(sessions: &Sessions, before: &[(Rank, RunnerKey)], first: &[(Rank, RunnerKey)]) {
-    let former =
-        before.iter().filter(|it| !first.contains(it)).map(|(rank, key)| (key, session_score(rank.priority)));
-    for (key, score) in former.chain(first.iter().map(|(_, key)| key).zip(FIRST_SCORES)) {
+/// Sets OOM scores so that the kernel, if it must act before this loop does, kills the sessions that would be parked next. It
+/// blocks.
+fn rescore(sessions: &Sessions, before: &[(Rank, RunnerKey)], next_to_park: &[(Rank, RunnerKey)]) {
+    let former = before
+        .iter()
+        .filter(|it| !next_to_park.contains(it))
+        .map(|(rank, key)| (key, session_score(rank.priority)));
+    for (key, score) in former.chain(next_to_park.iter().map(|(_, key)| key).zip(FIRST_SCORES)) {
         // The pid of a shim that has exited may have been reused.
         if sessions.registry.client(key).is_some()
             && let Ok(Some(shim)) = Identity::read(&sessions.registry.dir().runner(key))
@@ -122,16 +135,17 @@ fn rescore(sessions: &Sessions, before: &[(Rank, RunnerKey)], first: &[(Rank, Ru
     }
 }
 
-async fn tell(sessions: Arc<Sessions>, mut pressed: watch::Receiver<bool>) {
+async fn report_pressure(sessions: Arc<Sessions>, mut pressure: watch::Receiver<bool>) {
     let gateway = sessions.gateway("", 0);
-    while pressed.changed().await.is_ok() {
+    while pressure.changed().await.is_ok() {
         loop {
-            let is_pressed = *pressed.borrow_and_update();
-            let answer = timeout(TELL_AGAIN, gateway.once(Call::MemoryPressure(is_pressed))).await;
-            if !is_pressed && !matches!(answer, Err(_) | Ok(Err(Error::Passing(_)))) {
+            let is_under_pressure = *pressure.borrow_and_update();
+            let answer =
+                timeout(REPORT_INTERVAL, gateway.call_once(Call::MemoryPressure(is_under_pressure))).await;
+            if !is_under_pressure && !matches!(answer, Err(_) | Ok(Err(Error::Transient(_)))) {
                 break;
             }
-            timeout(TELL_AGAIN, pressed.changed()).await.ok();
+            timeout(REPORT_INTERVAL, pressure.changed()).await.ok();
         }
     }
 }

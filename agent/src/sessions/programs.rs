@@ -1,4 +1,5 @@
-//! Which programs this host has, and in which versions.
+//! Finds out which agent programs and other tools this host has, and in which versions. The agent reports them to the cluster as
+//! features (strings such as `program:claude=2.1.353`), so that runners are placed only on hosts that have what they need.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -13,54 +14,56 @@ use tracing::warn;
 use super::blocking;
 use crate::runner::search_path;
 
-const VERSION_WAIT: Duration = Duration::from_secs(30);
+const VERSION_TIMEOUT: Duration = Duration::from_secs(30);
 const OUTPUT_BYTES_MAX: u64 = 4096;
 
-/// An executable, and what changes when it is replaced.
+/// An executable's path, with the attributes that change when the file is replaced.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct File {
+struct Executable {
     path: PathBuf,
     inode: u64,
     changed: (i64, i64),
 }
 
-fn find(program: &str) -> Option<File> {
+fn find(program: &str) -> Option<Executable> {
     std::env::split_paths(&search_path()).find_map(|dir| {
         let path = dir.join(program);
         let meta = path.metadata().ok().filter(|meta| meta.is_file() && meta.mode() & 0o111 != 0)?;
-        Some(File { path, inode: meta.ino(), changed: (meta.ctime(), meta.ctime_nsec()) })
+        Some(Executable { path, inode: meta.ino(), changed: (meta.ctime(), meta.ctime_nsec()) })
     })
 }
 
-/// What placement needs to know of this host for sessions. Runs no program.
+/// The features that sessions need, without versions. This runs no program.
 pub(crate) fn features() -> Vec<String> {
-    let present = stratavore_adapter::PROGRAMS.iter().filter(|program| find(program).is_some());
+    let installed = stratavore_adapter::PROGRAMS.iter().filter(|program| find(program).is_some());
     ["sessions", "project-file"]
         .map(str::to_owned)
         .into_iter()
-        .chain(present.map(|program| format!("program:{program}")))
+        .chain(installed.map(|program| format!("program:{program}")))
         .collect()
 }
 
-/// Asks each file once.
+/// Caches versions, so that each executable is run with `--version` only once.
 #[derive(Debug, Default)]
 pub(super) struct Programs {
-    versions: BTreeMap<String, (File, Option<String>)>,
+    versions: BTreeMap<String, (Executable, Option<String>)>,
 }
 
 impl Programs {
-    /// [`features`], and those of `listed` that are there, with their versions.
-    pub(super) async fn features(&mut self, listed: &str) -> Vec<String> {
-        let listed: Vec<_> =
-            listed.split([',', ' ']).filter(|name| !name.is_empty()).map(str::to_owned).collect();
-        let look = move || {
-            let found = listed.into_iter().filter_map(|name| Some((find(&name)?, name)));
+    /// Returns [`features`], plus the installed ones of the `configured` programs (separated by commas or spaces) with their
+    /// versions.
+    pub(super) async fn features(&mut self, configured: &str) -> Vec<String> {
+        let configured: Vec<_> =
+            configured.split([',', ' ']).filter(|name| !name.is_empty()).map(str::to_owned).collect();
+        let search = move || {
+            let found = configured.into_iter().filter_map(|name| Some((find(&name)?, name)));
             Ok((features(), found.collect::<Vec<_>>()))
         };
-        let (mut features, found) = blocking(look).await.unwrap_or_default();
+        let (mut features, found) = blocking(search).await.unwrap_or_default();
         for (file, name) in found {
-            if self.versions.get(&name).is_none_or(|(asked, _)| *asked != file) {
-                let version = tokio::time::timeout(VERSION_WAIT, ask(&file.path)).await.ok().flatten();
+            if self.versions.get(&name).is_none_or(|(cached, _)| *cached != file) {
+                let version =
+                    tokio::time::timeout(VERSION_TIMEOUT, query_version(&file.path)).await.ok().flatten();
                 if version.is_none() {
                     warn!(
                         program = name,
@@ -69,20 +72,20 @@ impl Programs {
                 }
                 self.versions.insert(name.clone(), (file, version));
             }
-            let present = format!("program:{name}");
-            features.extend(self.versions[&name].1.iter().map(|version| format!("{present}={version}")));
-            if !features.contains(&present) {
-                features.push(present);
+            let feature = format!("program:{name}");
+            features.extend(self.versions[&name].1.iter().map(|version| format!("{feature}={version}")));
+            if !features.contains(&feature) {
+                features.push(feature);
             }
         }
         features
     }
 }
 
-async fn ask(program: &Path) -> Option<String> {
+async fn query_version(program: &Path) -> Option<String> {
     let mut command = Command::new(program);
     command.arg("--version").env_clear().env("PATH", search_path()).current_dir("/");
-    // Version managers find their programs through it.
+    // Version managers such as nvm need `HOME` to find their programs.
     command.envs(std::env::var_os("HOME").map(|home| ("HOME", home)));
     let mut child = command
         .stdin(Stdio::null())
@@ -96,7 +99,7 @@ async fn ask(program: &Path) -> Option<String> {
     version_in(&String::from_utf8_lossy(&output)).map(str::to_owned)
 }
 
-/// The first numbers with dots between them.
+/// Finds the first sequence of numbers that are separated by dots.
 fn version_in(output: &str) -> Option<&str> {
     let numbers = output.split(|letter: char| !letter.is_ascii_digit() && letter != '.');
     numbers.map(|numbers| numbers.trim_matches('.')).find(|numbers| numbers.contains('.'))

@@ -1,4 +1,9 @@
-//! Points a runner at the model proxy, and defines what the proxy may know about runners.
+//! Points runners at the model proxy: a process on this host through which their requests to a model provider pass, so that usage
+//! is counted and runners never see a real API key. Each runner gets a route, which is a directory with the proxy's settings for
+//! that runner. This file also tells the proxy when a runner has ended.
+//!
+//! A login is an environment variable with a provider's credentials. A pool is a set of logins for one provider, of which each
+//! session uses one.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -14,7 +19,7 @@ pub use stratavore_proxy::watchdog::ARGUMENT;
 use stratavore_proxy::{Dir, Provider, Route, Variables, choose_accounts, is_login, set_aside, watchdog};
 
 use super::owner::Access;
-use super::{Error, Owner, Plan, Sessions, blocking, locked};
+use super::{Error, Owner, RunPlan, Sessions, blocking, locked};
 use crate::account::Account;
 use crate::config::ModelProxy;
 use crate::epoch::RunnerKey;
@@ -22,11 +27,11 @@ use crate::membership::Membership;
 use crate::runner::lives_elsewhere;
 use crate::shim::{deadline, exit};
 
-/// In the data directory.
+/// The proxy's directory within the agent's data directory.
 pub(super) const DIRECTORY: &str = "proxy";
-/// Beside it: a file for each variable, with the host's own keys.
+/// A directory within the agent's data directory that holds the host's own API keys, in one file for each variable.
 const KEYS: &str = "keys";
-/// Name prefix of an `exec`'s route, which lasts while the agent has its directory locked.
+/// The prefix of the name of a route for `stratavore exec`. Such a route is valid while the agent holds a lock on its directory.
 const EXEC: &str = "exec-";
 const CA_BYTES_MAX: u64 = 4 << 20;
 
@@ -36,11 +41,13 @@ static STARTING: Mutex<()> = Mutex::new(());
 /// Entry of `stratavore-agent proxy`.
 #[must_use]
 pub fn main() -> ExitCode {
-    watchdog::main(is_over)
+    watchdog::main(has_ended)
 }
 
-/// S8: decided from the shim's files, so it needs no agent. A copied directory has a deadline that is never renewed.
-fn is_over(dir: &Dir, runner: &str) -> bool {
+/// Whether the proxy must refuse the requests of a runner: it has ended, or its deadline for running without contact to the cluster
+/// has passed (rule S8 in docs/protocol.md). This reads the files of the runner's shim (its supervising process), so it works while
+/// the agent is down. The deadline is ignored if the data directory is a copy and the shim renews the original.
+fn has_ended(dir: &Dir, runner: &str) -> bool {
     if runner.starts_with(EXEC) {
         return File::open(dir.of(runner)).map_or(true, |route| route.try_lock_shared().is_ok());
     }
@@ -51,17 +58,18 @@ fn is_over(dir: &Dir, runner: &str) -> bool {
 }
 
 /// Restarts the proxy if all its processes were killed, and switches it to this agent's release.
-pub(super) fn tend(dir: &Dir) -> io::Result<()> {
-    let _alone = locked(&STARTING);
-    if watchdog::is_needed(dir, is_over) { watchdog::ensure(dir, false).map(drop) } else { Ok(()) }
+pub(super) fn ensure_running(dir: &Dir) -> io::Result<()> {
+    let _guard = locked(&STARTING);
+    if watchdog::is_needed(dir, has_ended) { watchdog::ensure(dir, false).map(drop) } else { Ok(()) }
 }
 
-/// Removes the routes that need no last report, once their runner is gone; whether any is left.
-pub(super) fn sweep(dir: &Dir) -> bool {
+/// Removes the routes of ended runners whose usage is not counted, since they need no last report. Returns whether any such route
+/// remains.
+pub(super) fn remove_ended_routes(dir: &Dir) -> bool {
     let is_gone = |name: &str| {
-        // A deadline may still be renewed.
+        // A passed deadline is not enough here, because it may still be renewed.
         let runner = dir.0.join("../runners").join(name);
-        is_over(dir, name) && (!runner.exists() || matches!(exit::read(&runner), Ok(Some(_))))
+        has_ended(dir, name) && (!runner.exists() || matches!(exit::read(&runner), Ok(Some(_))))
     };
     let mut names = dir.runners();
     names.retain(|name| dir.route(name).is_some_and(|route| !route.is_metered()));
@@ -77,39 +85,41 @@ const fn provider(kind: Kind) -> Option<Provider> {
     }
 }
 
-/// A client that is to be pointed at the proxy.
+/// A runner, or a command of `stratavore exec`, that is to be pointed at the proxy.
 #[derive(Debug, Default)]
 pub(super) struct Client {
-    /// Of its route.
+    /// The name of its route.
     pub(super) name: String,
     pub(super) kind: Kind,
-    /// Chooses the member of a pool.
+    /// The session's id, which also decides which login of a pool is used.
     pub(super) session: String,
     pub(super) epoch: u64,
     pub(super) project: String,
     pub(super) account: Option<Account>,
-    /// First the secrets, then what the person has typed.
+    /// The environment: first the secrets that the cluster stores, then the variables that the user gave with `-e`.
     pub(super) env: Vec<v1::EnvVar>,
-    /// The names of the former.
+    /// The names of the secrets in `env`.
     pub(super) secrets: Vec<String>,
 }
 
 impl Client {
-    fn typed(&self) -> Variables {
+    /// The logins that the user gave with `-e`.
+    fn explicit_logins(&self) -> Variables {
         let is_secret = |at: usize, name: &String| {
             self.secrets.contains(name) && self.env[..at].iter().all(|earlier| earlier.name != *name)
         };
-        let typed =
+        let explicit_logins =
             self.env.iter().enumerate().filter(|(at, var)| is_login(&var.name) && !is_secret(*at, &var.name));
-        typed.map(|(_, var)| (var.name.clone(), var.value.clone())).collect()
+        explicit_logins.map(|(_, var)| (var.name.clone(), var.value.clone())).collect()
     }
 }
 
-/// An environment without real keys, and the logins in it that are members of pools.
+/// An environment without real keys, and the names of the logins in it that were taken from pools.
 type ProxiedEnv = (Vec<v1::EnvVar>, Vec<String>);
 
 impl Sessions {
-    /// Removes the keys from a runner's start request; returns the variables that now hold a secret under another name. May be repeated.
+    /// Replaces the real keys in a runner's start request. Returns the names of the variables that now hold a login from a pool.
+    /// The call is idempotent.
     pub(super) async fn point_at_proxy(
         self: &Arc<Self>,
         key: &RunnerKey,
@@ -131,13 +141,13 @@ impl Sessions {
             start.env = client.env;
             return Ok(Vec::new());
         }
-        let own = Arc::clone(self);
-        let (env, logins) = blocking(move || Ok(own.route(client)?)).await?;
+        let sessions = Arc::clone(self);
+        let (env, logins) = blocking(move || Ok(sessions.route(client)?)).await?;
         start.env = env;
         Ok(logins)
     }
 
-    /// The same for an `exec`, whose route lasts as long as the file is open.
+    /// Returns the environment without real keys for `stratavore exec`, and a file that keeps the route valid while it is open.
     pub(super) async fn point_exec_at_proxy(
         self: &Arc<Self>,
         client: Client,
@@ -145,27 +155,27 @@ impl Sessions {
         if !self.needs_route(&client) {
             return (client.env, None);
         }
-        let (own, name) = (Arc::clone(self), format!("{EXEC}{}", uuid::Uuid::new_v4().simple()));
+        let (sessions, name) = (Arc::clone(self), format!("{EXEC}{}", uuid::Uuid::new_v4().simple()));
         let keyless = client.env.iter().filter(|var| !is_login(&var.name)).cloned().collect();
         let routed = blocking(move || {
-            let path = own.meter.dir.of(&name);
+            let path = sessions.meter.dir.of(&name);
             fs::DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
-            let held = File::open(&path)?;
-            held.lock()?;
-            let routed = own.route(Client { name: name.clone(), ..client });
-            if own.meter.dir.route(&name).is_none() {
+            let lock = File::open(&path)?;
+            lock.lock()?;
+            let routed = sessions.route(Client { name: name.clone(), ..client });
+            if sessions.meter.dir.route(&name).is_none() {
                 fs::remove_dir_all(path).ok();
             }
-            Ok((routed?.0, Some(held)))
+            Ok((routed?.0, Some(lock)))
         });
-        // On a full disk, users need `exec` to free space.
+        // The command runs even without a route, because users need `exec` to free space on a full disk.
         routed.await.unwrap_or_else(|error| {
             tracing::warn!(%error, "an exec cannot be given a route to the model proxy, and runs without logins");
             (keyless, None)
         })
     }
 
-    /// An account never has a real key, whatever the host's setting.
+    /// A runner that is isolated under a Unix account never gets a real key, even if the host has the proxy switched off.
     fn has_proxy(&self, client: &Client) -> bool {
         self.config.model_proxy == ModelProxy::On || client.account.is_some()
     }
@@ -175,24 +185,26 @@ impl Sessions {
             || (self.has_proxy(client) && client.env.iter().any(|var| is_login(&var.name)))
     }
 
-    /// Blocks.
+    /// Creates the client's route unless it exists, and starts the proxy if the route needs it. It blocks.
     fn route(&self, client: Client) -> io::Result<ProxiedEnv> {
-        let (data, dir, own) = (self.registry.dir(), &self.meter.dir, provider(client.kind));
+        let (data, dir, own_provider) = (self.registry.dir(), &self.meter.dir, provider(client.kind));
         let mut env: Variables = client.env.iter().map(|var| (var.name.clone(), var.value.clone())).collect();
-        // Other programs may not honour the proxy's URL, so `-e` is the way to give them a key.
-        let typed = match (own, &client.account) {
-            (None, None) => set_aside(&mut env, client.typed()),
+        // A program that Stratavore does not know may ignore the proxy's URL, so a key that the user gave with `-e` reaches it
+        // unchanged.
+        let explicit_logins = match (own_provider, &client.account) {
+            (None, None) => set_aside(&mut env, client.explicit_logins()),
             _ => Variables::new(),
         };
-        let members = choose_accounts(&mut env, &client.session);
-        let of_host = if own.is_some() { keys(&data.root().join(KEYS))? } else { Variables::new() };
+        let pool_logins = choose_accounts(&mut env, &client.session);
+        let host_keys =
+            if own_provider.is_some() { read_host_keys(&data.root().join(KEYS))? } else { Variables::new() };
         let route = match dir.route(&client.name) {
             Some(route) => route,
             None => {
                 let host = Membership::load(data).map_err(io::Error::other)?.name;
                 let metered = if client.kind == Kind::Command { "" } else { &client.session };
                 let mut route = Route::new(metered, names::epoch(client.epoch), &client.project, &host)?;
-                route.plan(own, &env, &members, self.has_proxy(&client).then_some(&of_host));
+                route.plan(own_provider, &env, &pool_logins, self.has_proxy(&client).then_some(&host_keys));
                 if client.account.is_some() {
                     route.read_certificates(|path| certificates(&Owner::of(client.account.as_ref()), path));
                 }
@@ -204,18 +216,18 @@ impl Sessions {
         };
         self.meter.wake.notify_one();
         if route.is_proxied() {
-            let _alone = locked(&STARTING);
-            route.apply(&client.name, watchdog::ensure(dir, true)?, &mut env, &of_host)?;
+            let _guard = locked(&STARTING);
+            route.apply(&client.name, watchdog::ensure(dir, true)?, &mut env, &host_keys)?;
         }
-        env.extend(typed);
+        env.extend(explicit_logins);
         Ok((
             env.into_iter().map(|(name, value)| v1::EnvVar { name, value }).collect(),
-            members.into_keys().collect(),
+            pool_logins.into_keys().collect(),
         ))
     }
 }
 
-/// The programs also ignore a file that they cannot read.
+/// Reads a bundle of CA certificates. An unreadable file counts as empty, as it does for the agent programs.
 fn certificates(owner: &Owner, path: &str) -> Vec<u8> {
     let mut bundle = Vec::new();
     owner
@@ -225,7 +237,7 @@ fn certificates(owner: &Owner, path: &str) -> Vec<u8> {
     bundle
 }
 
-fn keys(dir: &Path) -> io::Result<Variables> {
+fn read_host_keys(dir: &Path) -> io::Result<Variables> {
     let files = dir.read_dir().into_iter().flatten().flatten();
     let named =
         files.filter_map(|file| file.file_name().into_string().ok()).filter(|name| !name.contains('.'));
@@ -238,11 +250,11 @@ fn keys(dir: &Path) -> io::Result<Variables> {
 }
 
 /// Called inside the runner, once the user's settings are in place: the environment without the proxy, if those settings bypass it.
-pub(super) fn bypass(plan: &Plan) -> Option<Variables> {
-    let own = provider(plan.start.kind)?;
+pub(super) fn bypass(plan: &RunPlan) -> Option<Variables> {
+    let own_provider = provider(plan.start.kind)?;
     let mut env = std::env::vars().collect();
-    stratavore_adapter::has_own_route(&plan.start, own.had_url(&env)?).then(|| {
-        own.bypass(&mut env);
+    stratavore_adapter::has_own_route(&plan.start, own_provider.had_url(&env)?).then(|| {
+        own_provider.bypass(&mut env);
         env
     })
 }
@@ -252,14 +264,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn s8_the_proxy_has_the_deadline_of_the_shim() {
+    fn s8_the_proxy_refuses_a_runner_whose_deadline_has_passed() {
         let data = tempfile::tempdir().unwrap();
         let (dir, runner) = (Dir(data.path().join(DIRECTORY)), data.path().join("runners/r"));
         [&dir.0, &runner].into_iter().for_each(|path| fs::create_dir_all(path).unwrap());
-        assert!(!is_over(&dir, "r") && is_over(&dir, "gone"));
+        assert!(!has_ended(&dir, "r") && has_ended(&dir, "gone"));
         for (deadline, wanted) in [(u64::MAX, false), (crate::clock::boottime_ns(), true)] {
             fs::write(runner.join("deadline"), deadline.to_string()).unwrap();
-            assert_eq!(is_over(&dir, "r"), wanted);
+            assert_eq!(has_ended(&dir, "r"), wanted);
         }
     }
 }

@@ -1,12 +1,16 @@
-//! Sends the questions of a session run to the cluster, brings their answers back, and then sends the receipts (S7). All essential state
-//! is in the program's files and in the cluster, so a restarted agent simply resends everything.
+//! Connects the questions of agent programs with the cluster's inbox, the list of everything that waits for a person. For each
+//! running session it sends new questions to the cluster and brings the answers back. It then sends a receipt, which says whether
+//! that answer or one given at the terminal took effect (rule S7 in docs/protocol.md).
+//!
+//! All essential state is in the program's files and in the cluster, so a restarted agent simply resends everything. A question has
+//! a key in the program's files and an id in the cluster.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use stratavore_adapter::Kind;
-use stratavore_adapter::questions::{Answer, Found, Question, Receipt, wakeup};
+use stratavore_adapter::questions::{Answer, Question, QuestionState, Receipt, wakeup};
 use stratavore_proto::v1::host_call::Call;
 use stratavore_proto::v1::{HostQuestion, QuestionNews, QuestionReceipt, QuestionReply, Words};
 use tokio::net::UnixDatagram;
@@ -14,95 +18,102 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::journal::without;
+use super::journal::redact;
 use super::{Error, Owner, SessionRun, Sessions, blocking, locked};
 
-/// Poll intervals without a wakeup: while a question is pending, and otherwise.
-const LOOK: Duration = Duration::from_millis(400);
-const IDLE_LOOK: Duration = Duration::from_secs(3);
-/// A flood of wakeups costs little.
-const PAUSE: Duration = Duration::from_millis(5);
-const RETRY: Duration = Duration::from_millis(200);
-/// After the cluster has refused a question.
-const REFUSED: Duration = Duration::from_secs(10);
-/// A program that waits this long without a question has a dialog that no hook is notified of.
-const UNASKED: Duration = Duration::from_secs(10);
-const LAST_RECEIPTS: Duration = Duration::from_secs(3);
-/// More than a row stores of any text.
+/// How often the files are checked without a wakeup: while a question is open, and otherwise.
+const POLL_INTERVAL: Duration = Duration::from_millis(400);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(3);
+/// The shortest time between two checks, so that a flood of wakeups costs little.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(5);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// The delay after an error, such as the cluster's refusal of a question.
+const ERROR_DELAY: Duration = Duration::from_secs(10);
+/// If a program waits this long without having posted a question, it shows a dialog that triggers no hook.
+const DIALOG_DELAY: Duration = Duration::from_secs(10);
+/// How long the last receipts may take after the program has ended.
+const LAST_RECEIPTS_TIMEOUT: Duration = Duration::from_secs(3);
+/// Longer texts are truncated before they are sent. The cluster stores even less of them.
 const SENT_BYTES_MAX: usize = 8192;
 const CHOICES_MAX: usize = 32;
 
-/// The questions of this host that the cluster has, by id.
+/// The open questions of this host that the cluster knows, by id.
 #[derive(Debug, Default)]
 pub(crate) struct Inbox {
-    waiting: Mutex<BTreeMap<String, Waiting>>,
-    more: Notify,
+    waiting: Mutex<BTreeMap<String, OpenQuestion>>,
+    /// Notified when a question is added.
+    question_added: Notify,
 }
 
 #[derive(Debug)]
-struct Waiting {
-    whole: QuestionReply,
-    news: Option<QuestionNews>,
-    /// Of its stay.
+struct OpenQuestion {
+    /// The untruncated text and input, which a node fetches on request.
+    full_text: QuestionReply,
+    /// The cluster's answer, or its report that the question is closed or unknown.
+    update: Option<QuestionNews>,
+    /// Wakes the [`Forwarder`] of the question's session.
     wake: Arc<Notify>,
 }
 
 impl Inbox {
+    // RENAME: full_text
     pub(crate) fn whole(&self, id: &str) -> Option<QuestionReply> {
-        locked(&self.waiting).get(id).map(|waiting| waiting.whole.clone())
+        locked(&self.waiting).get(id).map(|waiting| waiting.full_text.clone())
     }
 }
 
-/// Waits for answers in one call for the whole host, since a host has few calls at a time. Runs for the agent's life.
-pub(super) async fn listen(sessions: Arc<Sessions>) {
+/// Waits for the answers to all questions of this host in a single call, because a host may have only a few calls open at a time.
+/// It runs as long as the agent does.
+pub(super) async fn receive_answers(sessions: Arc<Sessions>) {
     let (inbox, gateway, mut link) = (&sessions.inbox, sessions.gateway("", 0), sessions.link.subscribe());
     loop {
         let words: Vec<_> = locked(&inbox.waiting)
             .iter()
-            .filter(|(_, it)| it.news.is_none())
+            .filter(|(_, it)| it.update.is_none())
             .map(|(id, _)| id.clone())
             .collect();
         let has_any = !words.is_empty();
         let answer = tokio::select! {
-            answer = Box::pin(gateway.once(Call::AwaitAnswers(Words { words }))), if has_any => answer,
-            () = inbox.more.notified() => continue,
+            answer = Box::pin(gateway.call_once(Call::AwaitAnswers(Words { words }))), if has_any => answer,
+            () = inbox.question_added.notified() => continue,
             _ = link.changed() => continue,
         };
         let all = answer.map(|answer| answer.questions).unwrap_or_default();
         if all.is_empty() {
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
-        for news in all {
-            if let Some(waiting) = locked(&inbox.waiting).get_mut(&news.id) {
-                waiting.news = Some(news);
+        for update in all {
+            if let Some(waiting) = locked(&inbox.waiting).get_mut(&update.id) {
+                waiting.update = Some(update);
                 waiting.wake.notify_one();
             }
         }
     }
 }
 
-/// Until the program has ended.
-pub(super) async fn attend(session_run: &Arc<SessionRun>, over: &CancellationToken) {
+/// Forwards a session's questions until `ended` is cancelled.
+pub(super) async fn forward(session_run: &Arc<SessionRun>, ended: &CancellationToken) {
     if session_run.plan.start.kind == Kind::Command {
         return;
     }
     let mut forwarder =
-        Forwarder { session_run, known: BTreeMap::new(), wake: Arc::default(), unasked_since: None };
-    over.run_until_cancelled(Box::pin(forwarder.run())).await;
-    tokio::time::timeout(LAST_RECEIPTS, Box::pin(forwarder.look())).await.ok();
+        Forwarder { session_run, known: BTreeMap::new(), wake: Arc::default(), dialog_since: None };
+    ended.run_until_cancelled(Box::pin(forwarder.run())).await;
+    tokio::time::timeout(LAST_RECEIPTS_TIMEOUT, Box::pin(forwarder.forward_changes())).await.ok();
     let mut waiting = locked(&session_run.sessions.inbox.waiting);
     forwarder.known.values().for_each(|known| drop(waiting.remove(&known.id)));
 }
 
 struct Forwarder<'a> {
     session_run: &'a Arc<SessionRun>,
-    /// By key.
-    known: BTreeMap<String, Known>,
+    /// The questions that the cluster knows, by key.
+    known: BTreeMap<String, SentQuestion>,
     wake: Arc<Notify>,
-    unasked_since: Option<Instant>,
+    /// Since when the program has been waiting without a question.
+    dialog_since: Option<Instant>,
 }
 
-struct Known {
+struct SentQuestion {
     id: String,
     is_delivered: bool,
 }
@@ -113,19 +124,19 @@ impl Forwarder<'_> {
             .and_then(|wakeup| UnixDatagram::from_std(wakeup).ok());
         let woken = async || match &wakeup {
             Some(wakeup) => drop(wakeup.recv(&mut [0]).await),
-            None => tokio::time::sleep(LOOK).await,
+            None => tokio::time::sleep(POLL_INTERVAL).await,
         };
         loop {
             let delivered = self.deliver().await;
-            let pause = match delivered.and(self.look().await) {
-                Ok(()) if self.known.is_empty() => IDLE_LOOK,
-                Ok(()) => LOOK,
+            let pause = match delivered.and(self.forward_changes().await) {
+                Ok(()) if self.known.is_empty() => IDLE_POLL_INTERVAL,
+                Ok(()) => POLL_INTERVAL,
                 Err(error) => {
                     warn!(session = self.session_run.session_dir.session, %error, "a question cannot be passed on");
-                    REFUSED
+                    ERROR_DELAY
                 }
             };
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL_MIN).await;
             tokio::select! {
                 () = woken() => {}
                 () = self.wake.notified() => {}
@@ -134,8 +145,8 @@ impl Forwarder<'_> {
         }
     }
 
-    /// Works on the program's files.
-    async fn files<T: Send + 'static>(
+    /// Runs a blocking operation on the program's home directory, as the owner of its files.
+    async fn with_files<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Owner, std::path::PathBuf) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
@@ -143,115 +154,126 @@ impl Forwarder<'_> {
         blocking(move || work(&session_dir.owner, session_dir.agent())).await
     }
 
+    /// Writes the answers that have arrived to the program's files.
     async fn deliver(&mut self) -> Result<(), Error> {
-        let news: Vec<_> = {
+        let update: Vec<_> = {
             let waiting = locked(&self.session_run.sessions.inbox.waiting);
             let awaited = self.known.iter().filter(|(_, known)| !known.is_delivered);
             awaited
-                .filter_map(|(key, known)| Some((key.clone(), waiting.get(&known.id)?.news.clone()?)))
+                .filter_map(|(key, known)| Some((key.clone(), waiting.get(&known.id)?.update.clone()?)))
                 .collect()
         };
-        for (key, news) in news {
-            if news.state.is_empty() {
-                // The node lags, or the cluster was restored: the next poll opens the question again.
+        for (key, update) in update {
+            if update.state.is_empty() {
+                // The node does not know the question, because it lags or the cluster was restored from a backup. The next check of
+                // the files sends the question again.
                 self.drop_known(&key);
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_DELAY).await;
                 continue;
-            } else if news.state == "sent" {
+            } else if update.state == "sent" {
                 let (key, answer) =
-                    (key.clone(), Answer { choice: news.choice.map(|at| at as usize), text: news.text });
-                self.files(move |owner, dir| owner.deliver_answer(dir, key, answer)).await?;
+                    (key.clone(), Answer { choice: update.choice.map(|at| at as usize), text: update.text });
+                self.with_files(move |owner, dir| owner.deliver_answer(dir, key, answer)).await?;
             }
             self.known.entry(key).and_modify(|known| known.is_delivered = true);
         }
         Ok(())
     }
 
-    async fn look(&mut self) -> Result<(), Error> {
+    /// Sends new questions and receipts from the program's files to the cluster.
+    async fn forward_changes(&mut self) -> Result<(), Error> {
         let (kind, keys) = (self.session_run.plan.start.kind, Vec::from_iter(self.known.keys().cloned()));
         let known = keys.clone();
-        let mut all = self.files(move |owner, dir| owner.questions(kind, dir, known)).await?;
+        let mut all = self.with_files(move |owner, dir| owner.questions(kind, dir, known)).await?;
         let gone: Vec<_> = keys.into_iter().filter(|key| all.iter().all(|found| found.key != *key)).collect();
-        all.extend(gone.into_iter().map(|key| Found {
+        all.extend(gone.into_iter().map(|key| QuestionState {
             key,
             question: None,
             receipt: Some(Receipt::Withdrawn),
         }));
-        // Checked after the files: a program that is being stopped drops its questions, and they close with its epoch.
-        let runs = self.session_run.is_undisturbed();
-        let mut outcome = self.notice_dialog(runs && all.is_empty()).await;
-        for Found { key, question, receipt } in all {
+        // This is checked after the files were read. A program that is being stopped drops its questions, which must not count as
+        // withdrawn or answered: the cluster closes them when the run ends.
+        let is_running = self.session_run.is_running();
+        let mut outcome = self.detect_dialog(is_running && all.is_empty()).await;
+        for QuestionState { key, question, receipt } in all {
             let is_certain = |receipt: &Receipt| match receipt {
                 Receipt::Taken => true,
                 Receipt::Terminal { choice, text } => !choice.is_empty() || !text.is_empty(),
                 Receipt::Withdrawn => false,
             };
             outcome = outcome.and(match (question, receipt) {
-                (_, Some(receipt)) if runs || is_certain(&receipt) => self.settle(key, receipt).await,
-                (Some(question), _) if runs => self.open(key, question).await,
+                (_, Some(receipt)) if is_running || is_certain(&receipt) => {
+                    self.send_receipt(key, receipt).await
+                }
+                (Some(question), _) if is_running => self.send_question(key, question).await,
                 _ => Ok(()),
             });
         }
         outcome
     }
 
-    async fn notice_dialog(&mut self, has_no_question: bool) -> Result<(), Error> {
+    /// Posts a question for a dialog that has waited for [`DIALOG_DELAY`] without one.
+    async fn detect_dialog(&mut self, has_no_question: bool) -> Result<(), Error> {
         let what = {
-            let summary = &locked(&self.session_run.seen).summary;
+            let summary = &locked(&self.session_run.view).summary;
             (has_no_question && summary.activity == "waiting").then(|| summary.detail.clone())
         };
-        self.unasked_since = what.as_ref().map(|_| self.unasked_since.unwrap_or_else(Instant::now));
-        if let Some(what) = what.filter(|_| self.unasked_since.is_some_and(|since| since.elapsed() > UNASKED))
+        self.dialog_since = what.as_ref().map(|_| self.dialog_since.unwrap_or_else(Instant::now));
+        if let Some(what) =
+            what.filter(|_| self.dialog_since.is_some_and(|since| since.elapsed() > DIALOG_DELAY))
         {
-            self.files(move |owner, dir| owner.note_wait(dir, what)).await?;
+            self.with_files(move |owner, dir| owner.post_terminal_question(dir, what)).await?;
             self.wake.notify_one();
         }
         Ok(())
     }
 
-    /// Without secrets.
-    fn brief(&self, text: &str) -> String {
-        let mut text = without(&self.session_run.secrets, text.to_owned());
+    /// Redacts secrets and truncates the text.
+    fn shorten(&self, text: &str) -> String {
+        let mut text = redact(&self.session_run.secrets, text.to_owned());
         text.truncate(text.floor_char_boundary(SENT_BYTES_MAX));
         text
     }
 
-    async fn open(&mut self, key: String, question: Question) -> Result<(), Error> {
+    async fn send_question(&mut self, key: String, question: Question) -> Result<(), Error> {
         let asked = HostQuestion {
             key: key.clone(),
-            kind: self.brief(&question.kind),
-            tool: self.brief(&question.tool),
-            text: self.brief(&question.text),
-            subject: self.brief(&question.subject),
-            choices: question.choices.iter().take(CHOICES_MAX).map(|label| self.brief(label)).collect(),
+            kind: self.shorten(&question.kind),
+            tool: self.shorten(&question.tool),
+            text: self.shorten(&question.text),
+            subject: self.shorten(&question.subject),
+            choices: question.choices.iter().take(CHOICES_MAX).map(|label| self.shorten(label)).collect(),
             hidden: question.hidden,
         };
-        let id = Box::pin(self.session_run.gateway.ask(Call::Question(asked)))
+        let id = Box::pin(self.session_run.gateway.call_with_retry(Call::Question(asked)))
             .await?
             .words
             .pop()
             .unwrap_or_default();
         let [text, input_json] =
-            [question.text, question.input].map(|text| without(&self.session_run.secrets, text));
-        let waiting =
-            Waiting { whole: QuestionReply { text, input_json }, news: None, wake: Arc::clone(&self.wake) };
+            [question.text, question.input].map(|text| redact(&self.session_run.secrets, text));
+        let waiting = OpenQuestion {
+            full_text: QuestionReply { text, input_json },
+            update: None,
+            wake: Arc::clone(&self.wake),
+        };
         let inbox = &self.session_run.sessions.inbox;
         locked(&inbox.waiting).insert(id.clone(), waiting);
-        inbox.more.notify_one();
-        self.known.insert(key, Known { id, is_delivered: false });
+        inbox.question_added.notify_one();
+        self.known.insert(key, SentQuestion { id, is_delivered: false });
         Ok(())
     }
 
-    async fn settle(&mut self, key: String, receipt: Receipt) -> Result<(), Error> {
+    async fn send_receipt(&mut self, key: String, receipt: Receipt) -> Result<(), Error> {
         let (outcome, choice, text) = match receipt {
             Receipt::Taken => ("taken", String::new(), String::new()),
-            Receipt::Terminal { choice, text } => ("terminal", self.brief(&choice), self.brief(&text)),
+            Receipt::Terminal { choice, text } => ("terminal", self.shorten(&choice), self.shorten(&text)),
             Receipt::Withdrawn => ("withdrawn", String::new(), String::new()),
         };
         let receipt = QuestionReceipt { key: key.clone(), outcome: outcome.into(), choice, text };
-        Box::pin(self.session_run.gateway.ask(Call::Receipt(receipt))).await?;
+        Box::pin(self.session_run.gateway.call_with_retry(Call::Receipt(receipt))).await?;
         self.drop_known(&key);
-        self.files(move |owner, dir| owner.forget_question(dir, key)).await
+        self.with_files(move |owner, dir| owner.forget_question(dir, key)).await
     }
 
     fn drop_known(&mut self, key: &str) {

@@ -1,13 +1,16 @@
-//! A session's directory on a host, and its record of each session run.
+//! A session's directory on a host, and the plan that it holds for each run of the session. A run is one start of the session,
+//! identified by its epoch. Its journal is an append-only log of the conversation and of the checkpoints (snapshots of the work
+//! tree).
 //!
 //! ```text
-//! sessions/ID/agent/             the program's own home      stays/EPOCH.json     the plan
-//!             tree/              its work tree, if its own   stays/EPOCH.said     lines for the runner's terminal
-//!             vault/             the objects of checkpoints  stays/EPOCH.journal  also those of earlier hosts
+//! sessions/ID/agent/             the program's own files     stays/EPOCH.json     the run's plan
+//!             tree/              the session's work tree     stays/EPOCH.said     progress for the runner's terminal
+//!             vault/             the objects of checkpoints  stays/EPOCH.journal  the journal, also of runs on other hosts
 //! ```
 //!
-//! An isolated runner cannot enter the data directory. The left column is then stored with its user's account, and only the [`Owner`]
-//! touches it; `.said` and a copy of the plan are stored where that account can read them.
+//! A runner that is isolated under its own Unix account cannot enter the agent's data directory. The directories of the left column
+//! are then among that account's files, and only an [`Owner`] accesses them. The `.said` file and a copy of the plan are put where
+//! that account can read them.
 
 use std::fs;
 use std::io::Write;
@@ -29,67 +32,71 @@ use crate::epoch::RunnerKey;
 pub(super) struct SessionDir {
     pub(super) session: String,
     pub(super) root: PathBuf,
-    /// The agent, until [`SessionDir::under`] says otherwise.
+    /// By default the agent itself. [`SessionDir::for_account`] changes it.
     pub(super) owner: Owner,
 }
 
-/// The plan of one session run. It contains no secret.
+/// What a run of a session needs to start, and how far it has got. It contains no secret.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Plan {
-    /// With its epoch.
+pub(super) struct RunPlan {
+    /// The runner's id together with its epoch, as [`RunnerKey`] prints them.
     pub(super) runner: String,
     pub(super) epoch: u64,
     pub(super) project: String,
+    /// The project's directory.
     pub(super) workdir: PathBuf,
-    /// A `v1::Workspace`.
+    /// Where the work tree comes from, as the number of a `v1::Workspace`.
     pub(super) workspace: i32,
+    /// The name under which the store on the nodes has the user's settings for the agent program. Empty if there are none.
     pub(super) home: String,
     pub(super) port: u16,
-    /// Complete when it is `ready`.
+    /// How to start the program. It is complete once `ready` is set.
     pub(super) start: Start,
     pub(super) person: String,
     /// The account that its runner runs under. Each run of a session may have a different one.
     #[serde(default)]
     pub(super) account: Option<Account>,
-    /// The journals before its own (S2).
+    /// The journals of earlier runs, each with the offset up to which it belongs to the conversation (rule S2 in docs/protocol.md).
     pub(super) parts: Vec<Point>,
-    /// Runs in a tree that was just made.
+    /// A shell command to run before the program, set only if the work tree was just created.
     pub(super) setup: Option<String>,
+    /// The files are in place, so the runner may start the program.
     pub(super) ready: bool,
-    /// Why it never will be.
+    /// Why the preparation has failed.
     pub(super) failed: Option<String>,
-    /// 0 until its journal has its end.
+    /// When the run ended, in milliseconds since 1970. It is 0 until the end is recorded in the journal.
     pub(super) ended_ms: u64,
-    /// The store has that end, and the last tree.
+    /// The store on the nodes has the complete journal and the last checkpoint.
     pub(super) stored: bool,
     #[serde(default)]
     pub(super) priority: i32,
-    /// Of its runner's launch.
+    /// When the runner was launched.
     #[serde(default)]
     pub(super) created_ms: i64,
+    /// The previous run was stopped because its host ran short of memory.
     #[serde(default)]
     pub(super) after_lack_of_memory: bool,
 }
 
-impl Plan {
+impl RunPlan {
     pub(super) fn new(
         key: &RunnerKey,
         epoch: u64,
-        order: &v1::RunnerStart,
+        request: &v1::RunnerStart,
         spec: &v1::SessionSpec,
         port: u16,
     ) -> Self {
         let kind = Kind::parse(&spec.agent).unwrap_or(Kind::Command);
         let start = Start {
             kind,
-            mode: if spec.chat { Mode::Chat } else { kind.mode(&order.command, false, order.tty) },
-            command: order.command.clone(),
+            mode: if spec.chat { Mode::Chat } else { kind.mode(&request.command, false, request.tty) },
+            command: request.command.clone(),
             session: spec.id.clone(),
             own_id: None,
-            name: order.name.clone(),
+            name: request.name.clone(),
             model: None,
-            anew: false,
-            secrets: order.secrets.clone(),
+            new_conversation: false,
+            secrets: request.secrets.clone(),
             hook: None,
             dir: PathBuf::new(),
             tree: PathBuf::new(),
@@ -98,8 +105,8 @@ impl Plan {
         Self {
             runner: key.to_string(),
             epoch,
-            project: order.project.clone(),
-            workdir: order.workdir.clone().into(),
+            project: request.project.clone(),
+            workdir: request.workdir.clone().into(),
             workspace: spec.workspace,
             home: spec.home.clone(),
             port,
@@ -112,9 +119,9 @@ impl Plan {
             failed: None,
             ended_ms: 0,
             stored: false,
-            priority: order.priority,
-            created_ms: order.created_at_unix_ms,
-            after_lack_of_memory: order.after_lack_of_memory,
+            priority: request.priority,
+            created_ms: request.created_at_unix_ms,
+            after_lack_of_memory: request.after_lack_of_memory,
         }
     }
 
@@ -126,7 +133,7 @@ impl Plan {
 impl SessionDir {
     pub(super) fn of(dir: &DataDir, session: &str) -> Result<Self, Error> {
         let id: uuid::Uuid =
-            session.parse().map_err(|_| Error::Failed(format!("{session:?} is no session id")))?;
+            session.parse().map_err(|_| Error::Failed(format!("{session:?} is not a session id")))?;
         Ok(Self {
             session: id.to_string(),
             root: dir.sessions().join(id.to_string()),
@@ -134,8 +141,8 @@ impl SessionDir {
         })
     }
 
-    /// The directory as a session run under this account sees it.
-    pub(super) fn under(&self, account: Option<&Account>) -> Self {
+    /// The same session with the paths and the owner for a run under this Unix account.
+    pub(super) fn for_account(&self, account: Option<&Account>) -> Self {
         if self.owner.account() == account {
             self.clone()
         } else {
@@ -143,12 +150,12 @@ impl SessionDir {
         }
     }
 
-    /// Holds what a runner can change.
+    /// The directory with everything that the runner can change.
     pub(super) fn work(&self) -> PathBuf {
         self.owner.account().map_or_else(|| self.root.clone(), |account| account.session(&self.session))
     }
 
-    /// The plan where its runner reads it.
+    /// The path at which the runner reads the plan.
     pub(super) fn published(&self, epoch: u64) -> PathBuf {
         match self.owner.account() {
             Some(account) => account.stays(&self.session).join(format!("{epoch}.json")),
@@ -180,6 +187,7 @@ impl SessionDir {
         entries.filter_map(|entry| Self::of(dir, entry.file_name().to_str()?).ok()).collect()
     }
 
+    /// The agent program's home directory.
     pub(super) fn agent(&self) -> PathBuf {
         self.work().join("agent")
     }
@@ -205,16 +213,16 @@ impl SessionDir {
         tree.starts_with(self.work())
     }
 
-    /// The oldest first.
-    pub(super) fn plans(&self) -> Vec<Plan> {
+    /// The plans of all runs on this host, the oldest first.
+    pub(super) fn plans(&self) -> Vec<RunPlan> {
         let paths =
             fs::read_dir(self.root.join("stays")).into_iter().flatten().flatten().map(|entry| entry.path());
         let mut plans: Vec<_> = paths
             .filter(|path| path.extension().is_some_and(|end| end == "json"))
             .filter_map(|path| read(&path))
             .collect();
-        // The data directory may have been moved since.
-        for Plan { start, .. } in plans.iter_mut().filter(|plan: &&mut Plan| plan.account.is_none()) {
+        // The agent's data directory may have been moved since a plan was written, so the path of the work tree is corrected.
+        for RunPlan { start, .. } in plans.iter_mut().filter(|plan: &&mut RunPlan| plan.account.is_none()) {
             if let Some(name) = start.tree.file_name().filter(|_| {
                 start.tree.with_file_name("").ends_with(Path::new("sessions").join(&self.session))
             }) {
@@ -225,12 +233,12 @@ impl SessionDir {
         plans
     }
 
-    pub(super) async fn save(&self, plan: &Plan) -> Result<(), Error> {
+    pub(super) async fn save(&self, plan: &RunPlan) -> Result<(), Error> {
         let (path, content) = (self.plan(plan.epoch), serde_json::to_vec(plan)?);
         let copy = plan
             .account
             .as_ref()
-            .map(|account| (self.under(Some(account)).published(plan.epoch), account.uid));
+            .map(|account| (self.for_account(Some(account)).published(plan.epoch), account.uid));
         blocking(move || {
             stratavore_settings::write::replace_private(&path, &content)?;
             Ok(copy.map_or(Ok(()), |(path, uid)| publish(&path, &content, uid))?)
@@ -239,7 +247,8 @@ impl SessionDir {
     }
 }
 
-/// The account owns the files, since its worker reports progress, too. It cannot replace them with a link.
+/// Writes the copy of a plan for an isolated runner, and creates its progress file. The account owns both files, because a process
+/// under that account writes progress too. It cannot write to the directory, so it cannot replace them with symlinks.
 fn publish(path: &Path, plan: &[u8], uid: u32) -> std::io::Result<()> {
     account::make(&path.with_file_name(""), (0, uid), 0o750)?;
     let open = |path: &Path| {
@@ -253,18 +262,18 @@ fn publish(path: &Path, plan: &[u8], uid: u32) -> std::io::Result<()> {
     fs::rename(new, path)
 }
 
-pub(super) fn read(path: &Path) -> Option<Plan> {
+pub(super) fn read(path: &Path) -> Option<RunPlan> {
     serde_json::from_slice(&fs::read(path).ok()?).ok()
 }
 
-/// `relative` below `dir`; none if it would lead elsewhere. Such names come from other machines.
-pub(super) fn below(dir: &Path, relative: &str) -> Option<PathBuf> {
+/// Joins `relative` to `dir`, or returns `None` if the result would lie outside `dir`. Such names come from other machines.
+pub(super) fn join_inside(dir: &Path, relative: &str) -> Option<PathBuf> {
     let is_plain =
         Path::new(relative).components().all(|part| matches!(part, std::path::Component::Normal(_)));
     (is_plain && !relative.is_empty()).then(|| dir.join(relative))
 }
 
-/// Removes a directory, also one with write-protected folders, as Go's module cache has them.
+/// Removes a directory, even if it has write-protected folders, as Go's module cache does.
 pub(super) fn remove(dir: &Path) -> std::io::Result<()> {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),

@@ -1,4 +1,9 @@
-//! The lifecycle of a session run: four loops while the program runs (poll, report, take checkpoints, forward questions), then its end.
+//! The life cycle of a session run, which is one start of a session on this host. The run is prepared, then four loops run beside
+//! the agent program, and finally its end is stored.
+//!
+//! The loops copy the program's transcripts into the journal (the run's append-only log), upload the journal and report the
+//! session's state, take checkpoints (snapshots of the work tree), and forward questions. Uploads go to the store on the nodes. A
+//! turn is one message from the user and all the work that follows from it.
 
 use std::cmp::Reverse;
 use std::path::Path;
@@ -14,97 +19,107 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::entrypoint::{NOT_STARTED, StatusWriter};
-use super::journal::{Journal, SECRET_BYTES_MIN, without};
+use super::journal::{Journal, SECRET_BYTES_MIN, redact};
 use super::pressure::Rank;
-use super::{Error, Gateway, Plan, SessionDir, Sessions, blocking, locked, memory, now_ms, prepare};
+use super::{Error, Gateway, RunPlan, SessionDir, Sessions, blocking, locked, memory, now_ms, prepare};
 use crate::epoch::RunnerKey;
 use crate::ledger::unstarted;
 use crate::shim::exit;
 
-const LOOK: Duration = Duration::from_millis(200);
-/// How often tokens and sentences within a turn are worth a log entry.
-const TELL_PROGRESS: Duration = Duration::from_secs(15);
-const RETRY: Duration = Duration::from_secs(5);
-/// An idle agent's tree is changed only by processes that it left running, so it is checked this many times less often.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// If only the token counts and the last sentence change during a turn, they are reported this often, because each report is an
+/// entry in the Raft log.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// While the program is idle, only processes that it left running can change the tree, so checkpoints are taken this many times
+/// less often.
 const IDLE_FACTOR: u32 = 20;
 
-/// One epoch of a session, with its files laid out.
+/// A session run whose files are in place.
 #[derive(Debug)]
 pub(crate) struct SessionRun {
     pub(super) sessions: Arc<Sessions>,
     pub(super) session_dir: SessionDir,
-    pub(super) plan: Plan,
+    pub(super) plan: RunPlan,
     pub(super) gateway: Gateway,
+    /// The values to redact from everything that is stored.
     pub(super) secrets: Vec<String>,
     /// Locked on blocking threads only.
     journal: Mutex<Journal>,
-    pub(super) seen: Mutex<JournalView>,
-    /// The acknowledged length of the journal.
-    pub(super) shipped: tokio::sync::Mutex<u64>,
-    /// One checkpoint at a time.
-    pub(super) vault: tokio::sync::Mutex<()>,
-    pub(super) news: Notify,
+    /// The latest state, which can be read without waiting for the journal's lock.
+    pub(super) view: Mutex<JournalView>,
+    /// How many bytes of the journal the store has acknowledged.
+    pub(super) uploaded: tokio::sync::Mutex<u64>,
+    /// Allows one checkpoint at a time.
+    pub(super) checkpoint_lock: tokio::sync::Mutex<()>,
+    /// Notified when `view` may have changed.
+    pub(super) changed: Notify,
 }
 
-/// The session run's state at one journal length.
+/// The state of a session run when its journal had `length` bytes.
 #[derive(Debug, Clone, Default)]
 pub(super) struct JournalView {
     pub(super) length: u64,
     pub(super) summary: SessionSummary,
-    /// It was within a turn when it was last seen undisturbed; none if it never was.
+    /// Whether the program was within a turn when it was last seen running and not being stopped. It is `None` if it was never seen
+    /// so.
     pub(super) busy: Option<bool>,
-    /// The turn of the last checkpoint that the store keeps.
-    kept_turn: u32,
-    /// The turn up to which the meter has the tokens of the transcripts.
+    /// The turn of the newest permanent checkpoint. One that is taken within a turn is only kept until the next.
+    checkpointed_turn: u32,
+    /// The turn up to which the transcripts' token counts have been recorded for budgets.
     metered_turn: u32,
 }
 
-/// Runs from the start request until the end is stored.
-pub(super) async fn live(sessions: Arc<Sessions>, session_dir: SessionDir, plan: Plan) {
+/// Manages a session run from its start request until its end is stored, and retries after errors.
+pub(super) async fn manage(sessions: Arc<Sessions>, session_dir: SessionDir, plan: RunPlan) {
     let lock = sessions.lock_of(&session_dir.session);
     let runner = plan.runner.clone();
     if plan.start.kind != Kind::Command {
         let rank = Rank { priority: plan.priority, created_ms: Reverse(plan.created_ms) };
         locked(&sessions.ranks).insert(runner.clone(), rank);
     }
-    let _turn = loop {
-        let turn = lock.lock().await;
+    let _guard = loop {
+        let guard = lock.lock().await;
         // An earlier session run still has to read its last lines from the transcripts.
         if !session_dir.plans().iter().any(|earlier| earlier.epoch < plan.epoch && earlier.ended_ms == 0) {
-            break turn;
+            break guard;
         }
-        drop(turn);
-        tokio::time::sleep(LOOK).await;
+        drop(guard);
+        tokio::time::sleep(POLL_INTERVAL).await;
     };
     while let Some(plan) = super::session_dir::read(&session_dir.plan(plan.epoch))
-        && let Err(error) = Box::pin(attend(&sessions, &session_dir, plan)).await
+        && let Err(error) = Box::pin(prepare_and_follow(&sessions, &session_dir, plan)).await
     {
         warn!(session = session_dir.session, %error, "the session cannot be followed; this is tried again");
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
     locked(&sessions.ranks).remove(&runner);
     locked(&sessions.ports).remove(&runner);
 }
 
-async fn attend(sessions: &Arc<Sessions>, session_dir: &SessionDir, mut plan: Plan) -> Result<(), Error> {
-    let session_dir = &session_dir.under(plan.account.as_ref());
+async fn prepare_and_follow(
+    sessions: &Arc<Sessions>,
+    session_dir: &SessionDir,
+    mut plan: RunPlan,
+) -> Result<(), Error> {
+    let session_dir = &session_dir.for_account(plan.account.as_ref());
     if !plan.ready && plan.failed.is_none() {
         let mut gateway = sessions.gateway(&session_dir.session, plan.epoch);
         gateway.status_writer = Arc::new(StatusWriter::of(session_dir, plan.epoch));
-        let watched = async {
-            while state(sessions, &plan).is_some() {
-                tokio::time::sleep(LOOK).await;
+        let cancel_at_runner_end = async {
+            while runner_state(sessions, &plan).is_some() {
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
-            gateway.abandon.cancel();
+            gateway.cancellation.cancel();
             std::future::pending().await
         };
         let prepared = tokio::select! {
             prepared = Box::pin(prepare::prepare(sessions, session_dir, plan.clone(), &gateway)) => prepared,
-            never = watched => never,
+            never = cancel_at_runner_end => never,
         };
         match prepared {
             Ok(ready) => plan = ready,
-            Err(Error::Abandoned) => {}
+            Err(Error::RunnerEnded) => {}
             Err(error) => plan.failed = Some(error.to_string()),
         }
         session_dir.save(&plan).await?;
@@ -112,15 +127,15 @@ async fn attend(sessions: &Arc<Sessions>, session_dir: &SessionDir, mut plan: Pl
     if plan.ready {
         let session_run = SessionRun::load(sessions, session_dir, plan.clone()).await?;
         locked(&sessions.live).insert(session_dir.session.clone(), Arc::clone(&session_run));
-        let over = CancellationToken::new();
+        let ended = CancellationToken::new();
         tokio::join!(
-            session_run.looking(&over),
-            over.run_until_cancelled(session_run.telling()),
-            Box::pin(session_run.checkpointing(&over)),
-            Box::pin(super::questions::attend(&session_run, &over))
+            session_run.poll_loop(&ended),
+            ended.run_until_cancelled(session_run.report_loop()),
+            Box::pin(session_run.checkpoint_loop(&ended)),
+            Box::pin(super::questions::forward(&session_run, &ended))
         );
         locked(&sessions.live).remove(&session_dir.session);
-        plan.stored = Box::pin(session_run.end()).await?;
+        plan.stored = Box::pin(session_run.store_end()).await?;
     } else {
         let activity = if plan.failed.is_some() { "failed" } else { "starting" }.into();
         let summary = SessionSummary {
@@ -129,14 +144,14 @@ async fn attend(sessions: &Arc<Sessions>, session_dir: &SessionDir, mut plan: Pl
             closed: true,
             ..Default::default()
         };
-        sessions.notes.tell(&session_dir.session, plan.epoch, summary).await;
+        sessions.notes.submit(&session_dir.session, plan.epoch, summary).await;
         plan.stored = true;
     }
-    session_dir.save(&Plan { ended_ms: now_ms(), ..plan }).await
+    session_dir.save(&RunPlan { ended_ms: now_ms(), ..plan }).await
 }
 
-/// The state of its runner; none when that has ended.
-fn state(sessions: &Sessions, plan: &Plan) -> Option<RunnerState> {
+/// The state of the plan's runner, or `None` if the runner has ended.
+fn runner_state(sessions: &Sessions, plan: &RunPlan) -> Option<RunnerState> {
     let (key, data): (RunnerKey, _) = (plan.runner.parse().ok()?, sessions.registry.dir());
     if let Some(client) = sessions.registry.client(&key) {
         return Some(client.observation().state())
@@ -148,7 +163,7 @@ fn state(sessions: &Sessions, plan: &Plan) -> Option<RunnerState> {
     (!has_ended).then_some(RunnerState::Starting)
 }
 
-/// Describes an end that was neither requested nor successful.
+/// Describes the exit, unless it was requested or successful.
 fn failure(exit: &v1::Exit) -> Option<String> {
     match exit.reason.as_str() {
         "exited" => exit.code.filter(|code| *code != 0).map(|code| format!("exited with {code}")),
@@ -162,7 +177,7 @@ impl SessionRun {
     pub(super) async fn load(
         sessions: &Arc<Sessions>,
         session_dir: &SessionDir,
-        plan: Plan,
+        plan: RunPlan,
     ) -> Result<Arc<Self>, Error> {
         Self::load_with(sessions, session_dir, sessions.gateway(&session_dir.session, plan.epoch), plan).await
     }
@@ -171,11 +186,11 @@ impl SessionRun {
         sessions: &Arc<Sessions>,
         session_dir: &SessionDir,
         gateway: Gateway,
-        plan: Plan,
+        plan: RunPlan,
     ) -> Result<Arc<Self>, Error> {
-        let mut secrets = gateway.ask(Call::Secrets(true)).await?.words;
+        let mut secrets = gateway.call_with_retry(Call::Secrets(true)).await?.words;
         secrets.retain(|secret| secret.len() >= SECRET_BYTES_MIN);
-        let (sessions, session_dir) = (Arc::clone(sessions), session_dir.under(plan.account.as_ref()));
+        let (sessions, session_dir) = (Arc::clone(sessions), session_dir.for_account(plan.account.as_ref()));
         let session_run = blocking(move || {
             let journal = Journal::open(&session_dir, &plan)?;
             let tree = plan.start.tree.to_string_lossy().into();
@@ -186,9 +201,9 @@ impl SessionRun {
                 task: plan.start.mode == Mode::Task,
                 ..Default::default()
             };
-            let seen = Mutex::new(JournalView { summary, ..JournalView::default() });
-            // The first piece asks the store how much it has.
-            let shipped = journal.length.saturating_sub(1).into();
+            let view = Mutex::new(JournalView { summary, ..JournalView::default() });
+            // The last byte counts as not uploaded, so that the first upload finds out how much the store really has.
+            let uploaded = journal.length.saturating_sub(1).into();
             Ok(Arc::new(Self {
                 sessions,
                 session_dir,
@@ -196,10 +211,10 @@ impl SessionRun {
                 gateway,
                 secrets,
                 journal: journal.into(),
-                seen,
-                shipped,
-                vault: ().into(),
-                news: Notify::new(),
+                view,
+                uploaded,
+                checkpoint_lock: ().into(),
+                changed: Notify::new(),
             }))
         })
         .await?;
@@ -211,12 +226,12 @@ impl SessionRun {
         &self.plan.start.tree
     }
 
-    /// Its program runs, and is not being stopped.
-    pub(super) fn is_undisturbed(&self) -> bool {
-        state(&self.sessions, &self.plan) == Some(RunnerState::Running)
+    /// Whether the program runs and is not being stopped.
+    pub(super) fn is_running(&self) -> bool {
+        runner_state(&self.sessions, &self.plan) == Some(RunnerState::Running)
     }
 
-    /// Works on the journal, and records its resulting state.
+    /// Runs a blocking operation on the journal, and then updates `view`.
     pub(super) async fn journal<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Self, &mut Journal) -> std::io::Result<T> + Send + 'static,
@@ -225,21 +240,22 @@ impl SessionRun {
         blocking(move || {
             let mut journal = locked(&session_run.journal);
             let done = work(&session_run, &mut journal)?;
-            locked(&session_run.seen).take(&journal);
-            session_run.news.notify_one();
+            locked(&session_run.view).update(&journal);
+            session_run.changed.notify_one();
             Ok(done)
         })
         .await
     }
 
-    async fn look(self: &Arc<Self>) -> Result<(), Error> {
+    /// Copies new transcript lines into the journal, and updates the session's activity.
+    async fn poll_program(self: &Arc<Self>) -> Result<(), Error> {
         self.journal(|session_run, journal| {
             let status = session_run
                 .session_dir
                 .owner
                 .status(session_run.plan.start.kind, session_run.session_dir.agent())?;
             let followed = journal.follow(&session_run.session_dir, &session_run.secrets);
-            let (word, detail, until_ms) = match journal.reader.activity(&status) {
+            let (activity, detail, until_ms) = match journal.reader.activity(&status) {
                 Activity::Unknown => ("", String::new(), 0),
                 Activity::Working => ("working", String::new(), 0),
                 Activity::Waiting { what } => ("waiting", what, 0),
@@ -247,60 +263,62 @@ impl SessionRun {
                 Activity::Throttled { until_ms } => ("throttled", String::new(), until_ms.unwrap_or(0)),
                 Activity::Failed { error } => ("failed", error, 0),
             };
-            // Checked after the status: being stopped ends a turn, too.
-            let undisturbed = session_run.is_undisturbed();
+            // This is checked after the status was read. Stopping the program also ends its turn, which must not count as being
+            // idle.
+            let is_running = session_run.is_running();
             let client = session_run
                 .plan
                 .runner
                 .parse()
                 .ok()
                 .and_then(|key| session_run.sessions.registry.client(&key));
-            let mut seen = locked(&session_run.seen);
-            seen.take(journal);
-            seen.summary.attached =
-                undisturbed && client.is_some_and(|client| client.observation().viewers > 0);
-            let held = session_run
+            let mut view = locked(&session_run.view);
+            view.update(journal);
+            view.summary.attached =
+                is_running && client.is_some_and(|client| client.observation().viewers > 0);
+            let proxy_wait = session_run
                 .sessions
                 .meter
-                .held(&session_run.plan.runner, seen.summary.until_ms)
-                .filter(|_| word != "waiting");
-            let (word, detail, until_ms) = held.unwrap_or((word, detail, until_ms));
-            if undisturbed && !word.is_empty() {
-                seen.busy = Some(matches!(word, "working" | "waiting" | "throttled" | "parked"));
+                .proxy_wait(&session_run.plan.runner, view.summary.until_ms)
+                .filter(|_| activity != "waiting");
+            let (activity, detail, until_ms) = proxy_wait.unwrap_or((activity, detail, until_ms));
+            if is_running && !activity.is_empty() {
+                view.busy = Some(matches!(activity, "working" | "waiting" | "throttled" | "parked"));
             }
-            let summary = &mut seen.summary;
+            let summary = &mut view.summary;
             (summary.activity, summary.detail, summary.until_ms) =
-                (word.into(), without(&session_run.secrets, detail), until_ms);
-            drop(seen);
+                (activity.into(), redact(&session_run.secrets, detail), until_ms);
+            drop(view);
             followed.and_then(|()| session_run.estimate(false))
         })
         .await
     }
 
-    /// Gives the meter the tokens of the transcripts when a turn has ended, or `now`.
-    pub(super) fn estimate(&self, now: bool) -> std::io::Result<()> {
-        let JournalView { summary, metered_turn, .. } = locked(&self.seen).clone();
-        if now || summary.turns != metered_turn {
+    /// Records the transcripts' token counts for budgets, if a turn has ended since the last call or `force` is set.
+    pub(super) fn estimate(&self, force: bool) -> std::io::Result<()> {
+        let JournalView { summary, metered_turn, .. } = locked(&self.view).clone();
+        if force || summary.turns != metered_turn {
             self.sessions.meter.estimate(&self.plan.runner, &summary)?;
-            locked(&self.seen).metered_turn = summary.turns;
+            locked(&self.view).metered_turn = summary.turns;
         }
         Ok(())
     }
 
-    async fn looking(self: &Arc<Self>, over: &CancellationToken) {
-        while state(&self.sessions, &self.plan).is_some() {
-            if let Err(error) = self.look().await {
-                self.report(Err(error));
+    async fn poll_loop(self: &Arc<Self>, ended: &CancellationToken) {
+        while runner_state(&self.sessions, &self.plan).is_some() {
+            if let Err(error) = self.poll_program().await {
+                self.set_problem(Err(error));
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        over.cancel();
+        ended.cancel();
     }
 
-    /// Sends the journal, and then its summary (S6).
-    async fn telling(&self) {
-        let (mut told, mut when) = (SessionSummary::default(), Instant::now());
-        let gist = |summary: &SessionSummary| match summary.activity.as_str() {
+    /// After each change, uploads the journal and then reports the summary. In this order the summary never refers to data that the
+    /// store lacks (rule S6 in docs/protocol.md).
+    async fn report_loop(&self) {
+        let (mut reported, mut reported_at) = (SessionSummary::default(), Instant::now());
+        let without_progress = |summary: &SessionSummary| match summary.activity.as_str() {
             "working" => SessionSummary {
                 input_tokens: 0,
                 output_tokens: 0,
@@ -312,57 +330,57 @@ impl SessionRun {
         };
         let mut link = self.sessions.link.subscribe();
         loop {
-            self.news.notified().await;
-            let mut summary = locked(&self.seen).summary.clone();
-            let shipped = self.ship().await;
-            if let Err(error) = &shipped {
+            self.changed.notified().await;
+            let mut summary = locked(&self.view).summary.clone();
+            let uploaded = self.upload_journal().await;
+            if let Err(error) = &uploaded {
                 summary.problem = format!("the transcript is not stored: {error}");
             }
             let is_new_link = link.borrow_and_update().has_changed();
             if is_new_link
-                || gist(&summary) != gist(&told)
-                || (summary != told && when.elapsed() > TELL_PROGRESS)
+                || without_progress(&summary) != without_progress(&reported)
+                || (summary != reported && reported_at.elapsed() > PROGRESS_INTERVAL)
             {
-                self.sessions.notes.tell(&self.session_dir.session, self.plan.epoch, summary.clone()).await;
-                (told, when) = (summary, Instant::now());
+                self.sessions.notes.submit(&self.session_dir.session, self.plan.epoch, summary.clone()).await;
+                (reported, reported_at) = (summary, Instant::now());
             }
-            if shipped.is_err() {
-                tokio::time::sleep(RETRY).await;
+            if uploaded.is_err() {
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }
 
-    /// Returns when a majority has the journal as it is now.
-    pub(super) async fn ship(&self) -> Result<(), Error> {
-        let mut shipped = self.shipped.lock().await;
-        let (length, epoch) = (locked(&self.seen).length, self.plan.epoch);
-        if *shipped < length {
+    /// Uploads the journal, and returns when a majority of the nodes has all of it.
+    pub(super) async fn upload_journal(&self) -> Result<(), Error> {
+        let mut uploaded = self.uploaded.lock().await;
+        let (length, epoch) = (locked(&self.view).length, self.plan.epoch);
+        if *uploaded < length {
             let key = names::journal(&self.session_dir.session, epoch);
-            remote::upload(&self.gateway, &key, &self.session_dir.journal(epoch), *shipped, length).await?;
-            *shipped = length;
+            remote::upload(&self.gateway, &key, &self.session_dir.journal(epoch), *uploaded, length).await?;
+            *uploaded = length;
         }
         Ok(())
     }
 
-    async fn checkpointing(self: &Arc<Self>, over: &CancellationToken) {
+    async fn checkpoint_loop(self: &Arc<Self>, ended: &CancellationToken) {
         let period = Duration::from_secs(self.sessions.config.checkpoint_seconds.max(1).into());
-        let (mut last, mut tried_turn) = (Instant::now(), 0);
+        let (mut last, mut attempted_turn) = (Instant::now(), 0);
         let mut link = self.sessions.link.subscribe();
         link.mark_changed();
-        while over.run_until_cancelled(tokio::time::sleep(LOOK)).await.is_some() {
-            let JournalView { summary, busy, kept_turn, .. } = locked(&self.seen).clone();
-            let why = if summary.turns > kept_turn { Why::Turn } else { Why::Work };
+        while ended.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
+            let JournalView { summary, busy, checkpointed_turn, .. } = locked(&self.view).clone();
+            let why = if summary.turns > checkpointed_turn { Why::Turn } else { Why::Work };
             let is_idle = busy == Some(false) && summary.problem.is_empty();
             let is_new_link = link.borrow_and_update().has_changed();
-            if is_new_link && let Err(error) = Box::pin(self.refill()).await {
-                self.report(Err(error));
+            if is_new_link && let Err(error) = Box::pin(self.upload_missing()).await {
+                self.set_problem(Err(error));
             }
-            if (why == Why::Turn && summary.turns > tried_turn)
+            if (why == Why::Turn && summary.turns > attempted_turn)
                 || last.elapsed() >= period * if is_idle { IDLE_FACTOR } else { 1 }
             {
-                (last, tried_turn) = (Instant::now(), summary.turns);
+                (last, attempted_turn) = (Instant::now(), summary.turns);
                 let stored = self.checkpoint(why).await;
-                self.report(stored.and(self.share_memory().await));
+                self.set_problem(stored.and(self.share_memory().await));
             }
         }
     }
@@ -374,67 +392,73 @@ impl SessionRun {
         }
     }
 
-    /// Shows why something was not stored, until the next checkpoint is stored. The program continues.
-    pub(super) fn report(&self, outcome: Result<(), Error>) {
+    /// Puts a failure to store something into the session's summary, where it stays until this is called with a success. The
+    /// program keeps running.
+    pub(super) fn set_problem(&self, outcome: Result<(), Error>) {
         let problem = outcome.err().map(|error| format!("not stored: {error}")).unwrap_or_default();
-        let before = std::mem::replace(&mut locked(&self.seen).summary.problem, problem.clone());
+        let before = std::mem::replace(&mut locked(&self.view).summary.problem, problem.clone());
         if !problem.is_empty() && problem != before {
             warn!(session = self.session_dir.session, problem);
         }
-        self.news.notify_one();
+        self.changed.notify_one();
     }
 
-    /// After the program exits: stores its last lines, its tree, and a note that the next host waits for. Returns whether all of it is
-    /// stored.
-    async fn end(self: &Arc<Self>) -> Result<bool, Error> {
-        self.look().await?;
+    /// Called after the program has exited. It stores the last transcript lines and the tree, and then reports the session as
+    /// closed, which the session's next host waits for. Returns whether everything was stored.
+    async fn store_end(self: &Arc<Self>) -> Result<bool, Error> {
+        self.poll_program().await?;
         self.journal(|session_run, journal| {
             session_run.estimate(true)?;
             let dir =
                 session_run.plan.runner.parse().map(|key| session_run.sessions.registry.dir().runner(&key));
             let exit = dir.ok().and_then(|dir| exit::read(&dir).ok()??.observation?.exit);
             let failure = exit.as_ref().and_then(failure);
-            if let Some(detail) = failure.filter(|_| locked(&session_run.seen).summary.activity != "failed") {
-                let summary = &mut locked(&session_run.seen).summary;
+            if let Some(detail) = failure.filter(|_| locked(&session_run.view).summary.activity != "failed") {
+                let summary = &mut locked(&session_run.view).summary;
                 (summary.activity, summary.detail) =
                     ("failed".into(), format!("{detail}: stratavore logs {}", session_run.plan.start.name));
             }
-            let own = exit.filter(|exit| exit.reason == "exited");
-            let by_itself = own.as_ref().is_some_and(|exit| exit.code != Some(NOT_STARTED.into()));
-            let (busy, in_turn) =
-                (locked(&session_run.seen).busy.filter(|_| own.is_none()), journal.reader.summary().in_turn);
-            // Esc in a terminal may end a turn without a line. A first message that was never processed is still pending.
-            let is_calm = busy == Some(false) && session_run.plan.start.mode == Mode::Terminal;
-            let is_owed = session_run.plan.start.message.is_some() && journal.turns == journal.turns_before;
-            let cut = !by_itself && !is_calm && (busy == Some(true) || in_turn || is_owed);
+            let own_exit = exit.filter(|exit| exit.reason == "exited");
+            let by_itself = own_exit.as_ref().is_some_and(|exit| exit.code != Some(NOT_STARTED.into()));
+            let (busy, in_turn) = (
+                locked(&session_run.view).busy.filter(|_| own_exit.is_none()),
+                journal.reader.summary().in_turn,
+            );
+            // `cut` says that the next run must continue an interrupted turn. In a terminal the status overrules the transcript,
+            // because Esc may end a turn without a line. A first message that was never processed counts as an interrupted turn.
+            let is_idle_terminal = busy == Some(false) && session_run.plan.start.mode == Mode::Terminal;
+            let has_unprocessed_message =
+                session_run.plan.start.message.is_some() && journal.turns == journal.turns_before;
+            let cut =
+                !by_itself && !is_idle_terminal && (busy == Some(true) || in_turn || has_unprocessed_message);
             if journal.has_end { Ok(()) } else { journal.append([Record::End { cut, by_itself }]) }
         })
         .await?;
-        let lines = Box::pin(self.refill()).await;
+        let lines = Box::pin(self.upload_missing()).await;
         let stored = lines.and(self.checkpoint(Why::End).await).and(self.share_memory().await);
         let is_stored = stored.is_ok();
-        self.report(stored);
+        self.set_problem(stored);
         self.sessions.meter.flush(&self.plan.runner).await;
-        locked(&self.seen).summary.closed = true;
-        self.tell().await;
+        locked(&self.view).summary.closed = true;
+        self.report_summary().await;
         Ok(is_stored)
     }
 
-    /// Returns when the row reflects the current state.
-    pub(super) async fn tell(&self) {
-        let summary = locked(&self.seen).summary.clone();
-        self.sessions.notes.tell(&self.session_dir.session, self.plan.epoch, summary).await;
+    /// Reports the current summary, and returns when the cluster has committed it.
+    pub(super) async fn report_summary(&self) {
+        let summary = locked(&self.view).summary.clone();
+        self.sessions.notes.submit(&self.session_dir.session, self.plan.epoch, summary).await;
     }
 }
 
 impl JournalView {
-    fn take(&mut self, journal: &Journal) {
+    fn update(&mut self, journal: &Journal) {
         if self.length == journal.length {
             return;
         }
         let (totals, last) = (journal.totals(), journal.last.as_ref());
         self.length = journal.length;
-        self.kept_turn = journal.base.as_ref().map_or(0, |mark| mark.turn);
+        self.checkpointed_turn = journal.base.as_ref().map_or(0, |mark| mark.turn);
         self.summary = SessionSummary {
             own_id: totals.own_id,
             title: totals.title,

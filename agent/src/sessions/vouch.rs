@@ -1,5 +1,8 @@
-//! The agent attests its runners' identity: it accepts their gRPC calls on a local socket and forwards them to a node, with the name of
-//! the runner. The node decides what a runner may request.
+//! Lets a runner call the cluster without a login of its own, as `stratavore mcp` does. The agent accepts the runner's gRPC calls
+//! on a local socket, checks which runner is calling, and forwards them to a node together with the runner's id. The node decides
+//! what that runner may request.
+//!
+//! A runner identifies itself with a proof from its environment, which it sends as the first line of each connection.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -29,9 +32,10 @@ use crate::epoch::RunnerKey;
 
 const KEY_FILE: &str = "access.key";
 const KEY_BYTES: usize = 32;
-/// Connections of one user id.
+/// The maximum number of connections from one Unix user.
 const CONNECTIONS_MAX: usize = 1024;
-/// Calls in flight, per connection and per host. Journals and checkpoints need the link's other streams.
+/// The maximum numbers of calls in flight, per connection and per host. The host's connection to the node must keep streams free
+/// for uploading session data.
 const STREAMS_MAX: u32 = 4;
 const CALLS_MAX: usize = 24;
 const REQUEST_BYTES_MAX: usize = FRAME_BYTES_MAX - 4096;
@@ -40,9 +44,9 @@ const PATH_BYTES_MAX: usize = 200;
 const PREFIX_BYTES: usize = 5;
 const GREETING_TIMEOUT: Duration = Duration::from_secs(30);
 const CALL_TIMEOUT: Duration = Duration::from_secs(40);
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Codes of gRPC.
+/// gRPC status codes.
 const INVALID_ARGUMENT: &str = "3";
 const UNIMPLEMENTED: &str = "12";
 const UNAVAILABLE: &str = "14";
@@ -51,6 +55,7 @@ const UNAUTHENTICATED: &str = "16";
 type Body = StreamBody<futures::stream::Iter<std::vec::IntoIter<Result<Frame<Bytes>, Infallible>>>>;
 
 /// Creates and checks the proofs that runners authenticate with.
+// RENAME: RunnerAuthenticator
 pub(crate) struct Voucher {
     socket: String,
     key: Vec<u8>,
@@ -78,7 +83,7 @@ impl Voucher {
         Ok(Self { socket: format!("stratavore-{host}"), key, calls: Semaphore::new(CALLS_MAX) })
     }
 
-    /// For the environment of a runner; `uid` is that of its account, if it has one.
+    /// The environment variable with a runner's proof. `uid` is that of the runner's Unix account, if it has its own.
     pub(super) fn variable(&self, runner: &RunnerKey, project: &str, uid: Option<u32>) -> EnvVar {
         let (runner, uid) = (runner.to_string(), uid.unwrap_or_else(|| rustix::process::geteuid().as_raw()));
         let proof = self.proof(&runner, uid);
@@ -86,46 +91,49 @@ impl Voucher {
         EnvVar { name: access::VARIABLE.into(), value: access.text() }
     }
 
-    /// Half of a SHA-256, which rules out length extension. It covers the user id, so it is useless to another user who sees it.
+    /// The proof is half of a keyed SHA-256 hash; the truncation rules out length extension. The hash covers the user id, so the
+    /// proof is useless to another user who sees it.
     fn proof(&self, runner: &str, uid: u32) -> String {
         names::by_content("", &[&self.key[..], &uid.to_be_bytes(), runner.as_bytes()].concat())
     }
 
+    /// Returns the runner that the first line of a connection names, if its proof is valid.
     fn check(&self, line: &[u8], uid: u32) -> Option<RunnerKey> {
-        let shown = Access::parse(str::from_utf8(line).ok()?)?;
-        // Hashed again, so that the timing of the comparison reveals nothing.
-        let blind = |proof: &str| names::by_content("", proof.as_bytes());
-        (blind(&shown.proof) == blind(&self.proof(&shown.runner, uid))).then(|| shown.runner.parse().ok())?
+        let presented = Access::parse(str::from_utf8(line).ok()?)?;
+        // Both proofs are hashed again, so that the timing of the comparison reveals nothing.
+        let hash = |proof: &str| names::by_content("", proof.as_bytes());
+        (hash(&presented.proof) == hash(&self.proof(&presented.runner, uid)))
+            .then(|| presented.runner.parse().ok())?
     }
 }
 
-/// Runs for the agent's life.
+/// Runs as long as the agent does.
 pub(super) async fn run(sessions: Arc<Sessions>) {
-    let (address, mut is_told) = (Access::address(&sessions.voucher.socket), false);
+    let (address, mut has_warned) = (Access::address(&sessions.voucher.socket), false);
     let listener = loop {
         match UnixListener::bind(&address) {
             Ok(listener) => break listener,
-            Err(error) if !std::mem::replace(&mut is_told, true) => {
+            Err(error) if !std::mem::replace(&mut has_warned, true) => {
                 warn!(%error, socket = sessions.voucher.socket, "runners cannot use `stratavore mcp` until this socket is free");
             }
             Err(_) => {}
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     };
-    let mut places: BTreeMap<u32, Arc<Semaphore>> = BTreeMap::new();
+    let mut permits_by_user: BTreeMap<u32, Arc<Semaphore>> = BTreeMap::new();
     loop {
         let Ok((stream, _)) = listener.accept().await else {
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
             continue;
         };
         let Ok(uid) = stream.peer_cred().map(|peer| peer.uid()) else { continue };
-        places.retain(|_, of_user| Arc::strong_count(of_user) > 1);
-        let of_user = places.entry(uid).or_insert_with(|| Arc::new(Semaphore::new(CONNECTIONS_MAX)));
-        let Ok(session_dir) = Arc::clone(of_user).try_acquire_owned() else { continue };
+        permits_by_user.retain(|_, of_user| Arc::strong_count(of_user) > 1);
+        let of_user = permits_by_user.entry(uid).or_insert_with(|| Arc::new(Semaphore::new(CONNECTIONS_MAX)));
+        let Ok(permit) = Arc::clone(of_user).try_acquire_owned() else { continue };
         let sessions = Arc::clone(&sessions);
         tokio::spawn(async move {
             Box::pin(serve(sessions, stream, uid)).await;
-            drop(session_dir);
+            drop(permit);
         });
     }
 }
@@ -169,19 +177,19 @@ async fn relay(sessions: &Sessions, runner: Option<RunnerKey>, request: Request<
     };
     let path = request.uri().path().chars().take(PATH_BYTES_MAX).collect();
     let Some(request) = first_message(request.into_body()).await else {
-        return refusal(INVALID_ARGUMENT, "the request is no gRPC message, or has over 1 MiB");
+        return refusal(INVALID_ARGUMENT, "the request is not a gRPC message, or has over 1 MiB");
     };
     let call =
         RunnerCall { runner: runner.runner().into(), epoch: Some(runner.epoch().into()), path, request };
-    let _turn = sessions.voucher.calls.acquire().await;
-    match sessions.gateway("", 0).once(Call::Runner(call)).await {
+    let _permit = sessions.voucher.calls.acquire().await;
+    match sessions.gateway("", 0).call_once(Call::Runner(call)).await {
         Ok(answer) => answer.runner.unwrap_or_default(),
-        Err(Error::Passing(why)) => refusal(UNAVAILABLE, &why),
+        Err(Error::Transient(why)) => refusal(UNAVAILABLE, &why),
         Err(error) => refusal(UNIMPLEMENTED, &error.to_string()),
     }
 }
 
-/// Without waiting for the end of the body, which a stream of requests does not have.
+/// Reads the first gRPC message. It does not wait for the end of the body, because a streaming request may never end.
 async fn first_message(mut body: Incoming) -> Option<Bytes> {
     let mut bytes = BytesMut::new();
     loop {

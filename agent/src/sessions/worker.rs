@@ -1,5 +1,5 @@
-//! The process that works on an account's files for the agent, under that account, so that links, git configuration or hooks planted by
-//! a runner give no access that the runner does not have itself.
+//! A worker is a process that accesses the files of an isolated runner for the agent. It runs under the runner's Unix account, so
+//! symlinks, git configuration or hooks that the runner has planted give no access that the runner does not have itself.
 //!
 //! A job is one line of JSON on a socket, and so is its outcome. An open file can be passed along with it.
 
@@ -29,15 +29,16 @@ use crate::runner::search_path;
 
 /// First argument of `stratavore-agent`.
 pub const ARGUMENT: &str = "session-files";
-/// Differs from the agent's name: a user who searches for that name means the agent.
+/// The worker's process name. It differs from the agent's, so that a user who searches for the agent's process does not find
+/// workers.
 const NAME: &str = "stratavore-files";
 /// Size limit for one outcome. A runner controls its files' content, and therefore that size.
 const OUTCOME_BYTES_MAX: u64 = 256 << 20;
 
-/// What a job gives.
+/// The result of a job, and the open file that came with it.
 pub(super) type Outcome = (Value, Option<File>);
 
-/// The workers of one account, as many as there are jobs at a time. One stays between jobs.
+/// The workers of one account. One is started for each concurrent job, and one is kept between jobs.
 #[derive(Debug)]
 pub(super) struct Workers {
     pub(super) account: Account,
@@ -49,7 +50,7 @@ impl Workers {
         Self { account, idle: Mutex::default() }
     }
 
-    /// Blocks, for `limit` at most: the account's runners can stop a worker.
+    /// Runs a job and blocks until it is done. The time limit is needed because the account's runners can suspend a worker.
     pub(super) fn call(&self, job: &str, arguments: Value, limit: Duration) -> Result<Outcome, Error> {
         let failed = |error| {
             Error::Failed(format!("the files of account {} cannot be reached: {error}", self.account.name()))
@@ -71,12 +72,12 @@ struct Worker {
 
 impl Worker {
     fn start(account: &Account) -> io::Result<Self> {
-        let (stream, theirs) = UnixStream::pair()?;
+        let (stream, worker_end) = UnixStream::pair()?;
         let mut command = Command::new(OWN_PROGRAM);
         command.arg0(NAME).args([ARGUMENT, &account.uid.to_string()]).current_dir("/").process_group(0);
         command.env_clear().env("PATH", search_path()).env("HOME", account.home());
         let process =
-            command.stdin(OwnedFd::from(theirs)).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+            command.stdin(OwnedFd::from(worker_end)).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
         Ok(Self { process, socket: BufReader::new(Socket { stream, file: None }) })
     }
 
@@ -103,7 +104,7 @@ impl Drop for Worker {
     }
 }
 
-/// Keeps the last file that has come along with what was read.
+/// A socket that keeps the last file descriptor that arrived with the data.
 #[derive(Debug)]
 struct Socket {
     stream: UnixStream,
@@ -141,13 +142,16 @@ pub fn main() -> ExitCode {
 
 fn serve() -> io::Result<()> {
     let uid = std::env::args().nth(2).and_then(|uid| uid.parse().ok()).ok_or(io::ErrorKind::InvalidInput)?;
-    // It has inherited the agent's protection, and the account decides what it reads.
+    // This process has inherited the agent's protection from the OOM killer. It gives that up, because the account controls the
+    // size of the files that it reads.
     set_score(rustix::process::getpid().as_raw_pid(), COMMAND_SCORE);
     account::enter(uid)?;
-    // Jobs name the secrets that checkpoints leave out, so the account must not read this process's memory.
+    // Some jobs carry the values of secrets, to keep them out of stored files, so the account must not be able to read this
+    // process's memory.
     rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
     let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-    // The next agent restarts a job, and expects no other process to be working on it.
+    // The worker exits as soon as the agent closes the socket. The next agent repeats an unfinished job, and expects that no other
+    // process still works on it.
     std::thread::Builder::new().spawn(|| {
         while poll(&mut [PollFd::new(&io::stdin(), PollFlags::RDHUP)], None).is_err() {}
         std::process::exit(0)

@@ -1,15 +1,17 @@
-//! Extracts the conversation from a request in any of the three APIs.
+//! Extracts what the stub needs from a request to a model, in any of the three APIs that it serves: Anthropic's Messages, and
+//! OpenAI's Responses and chat completions.
 
 use serde_json::Value;
 
 #[derive(Debug, Default)]
 pub(crate) struct Conversation<'a> {
-    /// The newest thing that the person wrote.
+    /// The user's newest message.
     pub(crate) message: &'a str,
-    /// Tools called since then.
+    /// How many tools the model has called since that message.
     pub(crate) calls: usize,
-    /// Tools on offer, each with its namespace.
+    /// The tools that the request offers to the model, each with its namespace.
     pub(crate) tools: Vec<(&'a str, Option<&'a str>)>,
+    /// The request asks for JSON output, as a request for a title does.
     pub(crate) wants_json: bool,
     /// Where Claude Code has told the model to write its plan.
     pub(crate) plan_file: &'a str,
@@ -22,11 +24,11 @@ fn list(value: &Value) -> &[Value] {
 impl<'a> Conversation<'a> {
     pub(crate) fn of(body: &'a Value) -> Self {
         let mut found = Conversation { message: body["input"].as_str().unwrap_or(""), ..Self::default() };
-        found.offer(&body["tools"], None);
+        found.add_tools(&body["tools"], None);
         found.wants_json =
             ["text", "output_config"].iter().any(|key| body[key]["format"]["type"] == "json_schema");
         for item in list(&body["messages"]).iter().chain(list(&body["input"])) {
-            found.offer(&item["tools"], None);
+            found.add_tools(&item["tools"], None);
             let blocks = list(&item["content"]);
             found.calls += list(&item["tool_calls"]).len()
                 + blocks.iter().filter(|block| block["type"] == "tool_use").count()
@@ -36,14 +38,15 @@ impl<'a> Conversation<'a> {
             let plan_file =
                 words.find(|word| word.starts_with('/') && word.contains("/plans/") && word.ends_with(".md"));
             found.plan_file = plan_file.unwrap_or(found.plan_file);
-            // The programs put what they add themselves between tags.
-            let added = |text: &str| text.starts_with('<') && text.ends_with('>');
+            // Agent programs add user messages of their own, which are enclosed in tags.
+            let is_generated = |text: &str| text.starts_with('<') && text.ends_with('>');
             if item["role"] == "user"
-                && let Some(text) = texts.filter_map(Value::as_str).map(str::trim).rfind(|text| !added(text))
+                && let Some(text) =
+                    texts.filter_map(Value::as_str).map(str::trim).rfind(|text| !is_generated(text))
             {
                 (found.message, found.calls) = (text, 0);
             }
-            // How Codex hands a sub-agent its task.
+            // Codex passes a task to a sub-agent in this form.
             if let [head, task] = blocks
                 && head["text"].as_str().is_some_and(|text| text.starts_with("Message Type: NEW_TASK"))
             {
@@ -53,11 +56,11 @@ impl<'a> Conversation<'a> {
         found
     }
 
-    fn offer(&mut self, tools: &'a Value, namespace: Option<&'a str>) {
+    fn add_tools(&mut self, tools: &'a Value, namespace: Option<&'a str>) {
         for tool in list(tools) {
             let name = tool.get("function").unwrap_or(tool)["name"].as_str();
             self.tools.extend(name.map(|name| (name, namespace)));
-            self.offer(&tool["tools"], name);
+            self.add_tools(&tool["tools"], name);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Provider faults and refusals, independent of any script.
+//! Failures of a model provider that a test can make the stub simulate, whatever the conversation says.
 
 use std::io::{self, Write};
 use std::net::TcpStream;
@@ -9,23 +9,25 @@ use crate::{Request, Shared};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fault {
-    /// The next stream ends after its first event. Its input counts.
+    /// The next streamed response ends after its first event. Its input tokens are counted.
     Break,
-    /// Streams pause after their first event while this is set. Their output counts if the client has waited.
+    /// Streamed responses pause after their first event while this is set. Their output tokens are counted only if the client waits
+    /// for the rest.
     Stall,
-    /// 429 with `retry-after`.
+    /// Requests are refused with 429 and `retry-after` until this time.
     LimitUntil(SystemTime),
-    /// The same, counted from the next request.
+    /// Like `LimitUntil`, with a duration that starts at the next request.
     LimitFor(Duration),
-    /// 401 for this key.
+    /// Requests with this API key are refused with 401.
     Revoked(String),
-    /// What a gateway on the way might answer. No tokens count.
+    /// Every request gets this response, as an HTTP proxy might send it. No tokens are counted.
     Instead { status: u16, header: &'static str, body: &'static str },
-    /// Answers have the second text in place of the first.
+    /// In every response, the first text is replaced by the second.
     Replace(&'static str, &'static str),
 }
 
 impl Fault {
+    /// The status and `retry-after` seconds with which this fault refuses the request, if it does.
     pub(crate) fn refusal(&self, request: &Request) -> Option<(u16, Option<u64>)> {
         match self {
             Self::LimitUntil(then) => Some((429, Some(then.duration_since(request.at).ok()?.as_secs() + 1))),
@@ -51,13 +53,15 @@ impl Shared {
         fault.take_if(|fault| *fault == Fault::Break).or_else(|| fault.clone())
     }
 
-    /// A script's limit counts from the first try of its request.
+    /// The rate limit of a `limit:` step in the user's message. It starts at the first attempt of the request.
     pub(crate) fn limit(&self, request: &Request, length: Duration) -> Fault {
         let requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
         let first = requests.iter().find(|other| other.body == request.body).unwrap_or(request);
         Fault::LimitUntil(first.at + length)
     }
 
+    /// Sends only the first of the `events`. If `stalls`, it sends the rest when the fault is cleared, and then records `output`
+    /// tokens for the request with this `number`.
     pub(crate) fn cut(
         &self,
         mut stream: &TcpStream,
@@ -71,8 +75,8 @@ impl Shared {
         stream
             .write_all(format!("{head}\r\ncontent-length: {}\r\n\r\n{first}\n\n", events.len()).as_bytes())?;
         stream.set_read_timeout(Some(Duration::from_millis(100)))?;
-        let waits = [io::ErrorKind::WouldBlock, io::ErrorKind::Interrupted];
-        while stalls && stream.peek(&mut [0]).is_err_and(|error| waits.contains(&error.kind())) {
+        let timeout_errors = [io::ErrorKind::WouldBlock, io::ErrorKind::Interrupted];
+        while stalls && stream.peek(&mut [0]).is_err_and(|error| timeout_errors.contains(&error.kind())) {
             if *self.fault() != Some(Fault::Stall) {
                 self.requests.lock().unwrap_or_else(PoisonError::into_inner)[number - 1].output_tokens =
                     output;

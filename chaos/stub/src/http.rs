@@ -1,4 +1,4 @@
-//! The subset of HTTP/1.1 that the programs need: one request per connection.
+//! The part of an HTTP/1.1 server that the stub needs to serve agent programs: one request per connection.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};

@@ -1,6 +1,8 @@
-//! A model's API on loopback, for tests and demos with real agent programs. It speaks Messages, Responses and chat
-//! completions, plays the script that it finds in the conversation, keeps every request and counts tokens by itself.
-//! docs/agents.md has the steps of a script.
+//! A stand-in for a model provider's API on loopback, for tests and demos with real agent programs. It serves Anthropic's Messages
+//! API and OpenAI's Responses and chat completions APIs, records every request, and counts tokens.
+//!
+//! The user's newest message is a script that says how the model responds, such as `run: ls ;; say: Done`. docs/agents.md lists the
+//! steps.
 
 mod conversation;
 mod fault;
@@ -24,7 +26,7 @@ use conversation::Conversation;
 pub use fault::Fault;
 use wire::Api;
 
-/// A request, kept when it arrived: before any `wait`. One that is refused has no tokens.
+/// A request, recorded when it arrived and so before any `wait:` step. A refused request has no tokens.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
     pub at: SystemTime,
@@ -82,7 +84,7 @@ impl Stub {
         std::thread::Builder::new().spawn(move || {
             for stream in listener.incoming().take_while(|_| !shared.ended.load(Ordering::SeqCst)).flatten() {
                 let shared = shared.clone();
-                // Tests kill clients all the time, so a broken connection is no news.
+                // Tests kill clients all the time, so a broken connection is ignored.
                 std::thread::spawn(move || shared.serve(&stream).ok());
             }
         })?;
@@ -97,12 +99,13 @@ impl Stub {
         self.shared.requests.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// From now on, whatever the scripts say.
+    /// Sets or clears a simulated failure. It applies to all later requests, whatever their scripts say.
     pub fn set_fault(&self, fault: Option<Fault>) {
         *self.shared.fault() = fault;
     }
 
-    /// What points all three programs at this stub and keeps them off the network. It has no keys.
+    /// The environment variables that point Claude Code, Codex and OpenCode at this stub and keep them off the network. They
+    /// include no API keys.
     pub fn environment(&self) -> Vec<(String, String)> {
         let (url, v1) = (self.url(), format!("{}/v1", self.url()));
         let provider = json!({
@@ -158,7 +161,7 @@ impl Shared {
         }
         let api = Api::of(&request.path);
         let (Some(api), Ok(body)) = (api, serde_json::from_str::<Value>(&request.body)) else {
-            self.keep(request)?;
+            self.record(request)?;
             return http::refuse(stream, if api.is_some() { 400 } else { 404 }, None);
         };
         let mut answer = script::answer(&Conversation::of(&body));
@@ -170,10 +173,10 @@ impl Shared {
             request.output_tokens = tokens(answer.text.len() + called);
         }
         let (input, output) = (request.input_tokens, request.output_tokens);
-        // A conversation may meet several stubs, and its ids must not repeat.
+        // The time is part of the id, because one conversation may use several stubs and its ids must not repeat.
         let time = request.at.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
         let is_cut = matches!(fault, Some(Fault::Break | Fault::Stall)) && body["stream"] == true;
-        let number = self.keep(Request { output_tokens: if is_cut { 0 } else { output }, ..request })?;
+        let number = self.record(Request { output_tokens: if is_cut { 0 } else { output }, ..request })?;
         let id = format!("{time:x}{number:x}");
         std::thread::sleep(answer.wait);
         if let Some(Fault::Instead { status, header, body }) = fault {
@@ -182,7 +185,7 @@ impl Shared {
         if let Some((status, after)) = answer.refusal {
             return http::refuse(stream, status, after);
         }
-        let (whole, events) = wire::Reply { id, request: &body, answer, input, output }.written_for(api);
+        let (whole, events) = wire::Reply { id, request: &body, answer, input, output }.encode(api);
         let [whole, events] = [whole.to_string(), events].map(|text| match fault {
             Some(Fault::Replace(old, new)) => text.replace(old, new),
             _ => text,
@@ -196,8 +199,8 @@ impl Shared {
         }
     }
 
-    /// Gives the request's number.
-    fn keep(&self, request: Request) -> io::Result<usize> {
+    /// Records a request, and returns its number, counted from 1.
+    fn record(&self, request: Request) -> io::Result<usize> {
         let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(mut log) = self.log.as_ref() {
             log.write_all((serde_json::to_string(&request)? + "\n").as_bytes())?;

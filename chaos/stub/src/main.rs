@@ -1,4 +1,4 @@
-//! The stub as a program: it prints its URL and serves until it is ended.
+//! Runs the stub, a stand-in for a model provider's API, as a program. It prints its URL and serves until it is killed.
 
 use std::fs::File;
 use std::io;

@@ -1,4 +1,6 @@
-//! The stub's scripts. The number of tool calls since the message gives the position in a script, so the stub needs no state.
+//! Interprets the scripts that tell the stub how to respond. A script is the user's newest message, with steps such as `run: ls ;;
+//! say: Done` (see docs/agents.md). The number of tool calls since that message gives the position in the script, so the stub needs
+//! no state.
 
 use std::time::Duration;
 
@@ -9,9 +11,9 @@ use crate::conversation::Conversation;
 #[derive(Debug, Default)]
 pub(crate) struct Answer {
     pub(crate) wait: Duration,
-    /// Status and `retry-after`.
+    /// Refuse the request with this HTTP status and these `retry-after` seconds.
     pub(crate) refusal: Option<(u16, Option<u64>)>,
-    /// For how long the request is told to come back later.
+    /// Refuse the request with 429 for this long after its first attempt.
     pub(crate) limit: Option<Duration>,
     pub(crate) text: String,
     pub(crate) call: Option<Call>,
@@ -25,27 +27,29 @@ pub(crate) struct Call {
     pub(crate) input: Value,
 }
 
+/// The steps that call a tool, and so end a response.
 const CALLS: [&str; 6] = ["tool", "run", "agent", "ask", "draft", "plan"];
 
 pub(crate) fn answer(conversation: &Conversation) -> Answer {
-    // A request for a title quotes the script.
+    // A request for a title quotes the script, which must not be run then.
     if conversation.wants_json {
         return Answer { text: json!({"title": "A title"}).to_string(), ..Answer::default() };
     }
-    // A typed prompt and a first message arrive as two paragraphs.
+    // The prompt of the command line and a first message arrive as two paragraphs. The last one with steps is the script.
     let mut scripts = conversation.message.rsplit("\n\n").map(steps);
     let steps = scripts.find(|steps| !steps.is_empty()).unwrap_or_default();
     if steps.is_empty() {
         return Answer { text: format!("Heard: {}", conversation.message), ..Answer::default() };
     }
-    let due = steps.split_inclusive(|(verb, _)| CALLS.contains(verb)).nth(conversation.calls).unwrap_or(&[]);
+    let current_steps =
+        steps.split_inclusive(|(verb, _)| CALLS.contains(verb)).nth(conversation.calls).unwrap_or(&[]);
     let (mut answer, mut lines) = (Answer::default(), Vec::new());
-    for &(verb, text) in due {
-        if play(verb, text, conversation, &mut answer, &mut lines).is_none() {
+    for &(verb, text) in current_steps {
+        if apply_step(verb, text, conversation, &mut answer, &mut lines).is_none() {
             return Answer { text: format!("The stub cannot play `{verb}: {text}` here."), ..answer };
         }
     }
-    if answer.call.is_none() && due.last().is_none_or(|(verb, _)| *verb != "say") {
+    if answer.call.is_none() && current_steps.last().is_none_or(|(verb, _)| *verb != "say") {
         lines.push("Done.");
     }
     Answer { text: lines.join("\n"), ..answer }
@@ -56,12 +60,12 @@ fn steps(script: &str) -> Vec<(&str, &str)> {
         .split(" ;; ")
         .filter_map(|step| step.trim().split_once(": "))
         .filter(|(verb, _)| CALLS.contains(verb) || ["say", "wait", "status", "limit"].contains(verb))
-        // Claude Code shows the plan that is in its file.
+        // Claude Code reads a plan from its plan file, so a `draft` step first writes that file.
         .flat_map(|step| (step.0 == "plan").then_some(("draft", step.1)).into_iter().chain([step]))
         .collect()
 }
 
-fn play<'a>(
+fn apply_step<'a>(
     verb: &str,
     text: &'a str,
     conversation: &Conversation,
@@ -79,7 +83,7 @@ fn play<'a>(
             answer.refusal =
                 Some((words.next()?.parse().ok()?, words.next().map(str::parse).transpose().ok()?));
         }
-        // Claude Code takes this call although its list of tools may lack it.
+        // Claude Code accepts this call even if its list of tools lacks it.
         "plan" => answer.call = Some(Call { name: "ExitPlanMode".into(), namespace: None, input: json!({}) }),
         _ => {
             let offered = |(name, input): (&str, Value)| {
@@ -92,7 +96,7 @@ fn play<'a>(
     Some(())
 }
 
-/// The tools of all programs that do what a step asks for.
+/// The candidate calls for a step, one for each agent program's name of the tool. The caller picks the one that the request offers.
 fn tools_for<'a>(verb: &str, text: &'a str, plan_file: &str) -> Vec<(&'a str, Value)> {
     match verb {
         "tool" => {

@@ -1,4 +1,4 @@
-//! Encodes an answer in the format of each API.
+//! Encodes the stub's response in the format of each model API: Anthropic's Messages, and OpenAI's Responses and chat completions.
 
 use serde_json::{Value, json};
 
@@ -36,8 +36,8 @@ fn event(name: &str, mut data: Value) -> String {
 }
 
 impl Reply<'_> {
-    /// In one piece, and as a stream of events.
-    pub(crate) fn written_for(&self, api: Api) -> (Value, String) {
+    /// Returns the response twice: as one JSON value, and as a stream of server-sent events.
+    pub(crate) fn encode(&self, api: Api) -> (Value, String) {
         match api {
             Api::Messages => self.messages(),
             Api::Responses => self.responses(),
@@ -51,7 +51,7 @@ impl Reply<'_> {
             "id": format!("msg_{id}"), "type": "message", "role": "assistant", "model": self.request["model"],
             "content": [], "stop_reason": null, "usage": {"input_tokens": self.input, "output_tokens": 1},
         });
-        // Each block as it starts, its delta, and whole.
+        // For each content block: its initial form, its delta, and its complete form.
         let mut blocks = Vec::new();
         if !text.is_empty() {
             let block = |kind, text| json!({"type": kind, "text": text});

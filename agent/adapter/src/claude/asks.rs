@@ -1,15 +1,18 @@
-//! Claude Code's permission requests and their answers, which have the same format in its stream and in its hook.
+//! Converts Claude Code's permission requests to questions for the user, and the user's answers to Claude Code's decisions. The
+//! format is the same in Claude Code's JSON output and in its hook. Multiple-choice questions and plans arrive as permission
+//! requests, too.
 
 use serde_json::{Value, json};
 
 use crate::dialogue::PermissionAnswer;
 use crate::questions::Question;
-use crate::said::Loose;
+use crate::readable::LenientJson;
 
 pub(super) const CHOICE: &str = "AskUserQuestion";
 const PLAN: &str = "ExitPlanMode";
 
-/// `rules` are what the program suggests for "always".
+/// The questions to ask for one request. `rules` are the permission rules that Claude Code suggests adding if the user answers
+/// "always".
 pub(crate) fn parts(tool: &str, input: &Value, rules: &Value) -> Vec<Question> {
     match tool {
         CHOICE => input["questions"].list().iter().map(Question::options).collect(),
@@ -18,7 +21,7 @@ pub(crate) fn parts(tool: &str, input: &Value, rules: &Value) -> Vec<Question> {
     }
 }
 
-/// `answers` has one for each part, or is empty if nobody can answer.
+/// The decision for Claude Code. `answers` has one entry for each question, or is empty if nobody can answer.
 pub(crate) fn decision(tool: &str, input: &Value, rules: &Value, answers: &[String]) -> Value {
     let mut updated = Value::Object(input.as_object().cloned().unwrap_or_default());
     match PermissionAnswer::of(answers) {
@@ -31,7 +34,7 @@ pub(crate) fn decision(tool: &str, input: &Value, rules: &Value, answers: &[Stri
         PermissionAnswer::Once => json!({"behavior": "allow", "updatedInput": updated}),
         PermissionAnswer::Always => {
             let mut rules = rules.list().to_vec();
-            // Any other destination is a file in the work tree.
+            // The rules must last only for this session. Any other destination is a settings file.
             rules
                 .iter_mut()
                 .filter(|rule| rule.is_object())

@@ -1,4 +1,4 @@
-//! Claude Code.
+//! The adapter for Claude Code: how Stratavore recognises its command line, starts it, and reads its files.
 
 pub(crate) mod asks;
 mod plan;
@@ -11,7 +11,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::adapter::{self, Adapter, Facts, Host, Launch, Read};
+use crate::adapter::{self, Adapter, Host, Launch, Properties, Read};
 use crate::arguments::Grammar;
 use crate::reader::Thread;
 use crate::{Mode, Result, Start, Status, TranscriptEntry, files};
@@ -27,9 +27,12 @@ const GRAMMAR: Grammar = Grammar {
     lists: "--add-dir --allowedTools --allowed-tools --betas --disallowedTools --disallowed-tools --file
         --mcp-config --tools",
 };
+/// With one of these options Claude Code keeps no local conversation, or the user selects the conversation. It then runs as a plain
+/// command.
 const UNMANAGED: &str =
     "-h --help -v --version -c --continue -r --resume --session-id --fork-session --from-pr
     --teleport --cloud --environment --desktop --bg --background --tmux --no-session-persistence";
+/// These subcommands run as plain commands, too.
 const SUBCOMMANDS: &str =
     "accept-program agents attach auth auto-mode config doctor gateway import install kill logs
     mcp plugin plugins purge remote-control respawn rm setup-token stop ultrareview update upgrade";
@@ -37,20 +40,20 @@ const LOGIN: &str = ".credentials.json";
 
 pub(crate) struct Claude;
 
-/// Where Claude Code keeps its memory unless it is told otherwise.
+/// Whether the path is in the default folder for Claude Code's memory files (notes that last across conversations).
 pub(crate) fn is_memory(path: &str) -> bool {
     path.starts_with("projects/") && path.split('/').nth(2) == Some("memory")
 }
 
 impl Adapter for Claude {
-    fn facts(&self) -> Facts {
-        Facts {
+    fn properties(&self) -> Properties {
+        Properties {
             name: "claude",
             command: &["claude"],
             version: Some(("Claude Code", [2, 1, 197])),
             home: Some(("CLAUDE_CONFIG_DIR", ".claude")),
             transcripts: Some("projects"),
-            carried: &["file-history", "plans", "projects", "tasks", "todos"],
+            checkpointed: &["file-history", "plans", "projects", "tasks", "todos"],
             personal: &[
                 "CLAUDE.md",
                 "settings.json",
@@ -72,7 +75,7 @@ impl Adapter for Claude {
 
     fn can_manage(&self, command: &[String]) -> bool {
         let arguments = GRAMMAR.parse(command);
-        !arguments.has(UNMANAGED) && !arguments.calls(0, SUBCOMMANDS)
+        !arguments.has(UNMANAGED) && !arguments.has_subcommand(0, SUBCOMMANDS)
     }
 
     fn mode(&self, command: &[String], chat: bool, tty: bool) -> Mode {
@@ -88,11 +91,11 @@ impl Adapter for Claude {
         plan::plan(start, host)
     }
 
-    fn status(&self, dir: &Path, ours: Status) -> Status {
-        status::status(dir, ours)
+    fn status(&self, dir: &Path, saved: Status) -> Status {
+        status::status(dir, saved)
     }
 
-    /// `projects/FOLDER/ID.jsonl`, and sub-agents below `projects/FOLDER/ID/`.
+    /// Returns the ID from `projects/FOLDER/ID.jsonl`, or from the path of a sub-agent's transcript below `projects/FOLDER/ID/`.
     fn thread_of<'a>(&self, file: &'a str) -> &'a str {
         file.split('/').nth(2).unwrap_or(file).trim_end_matches(".jsonl")
     }
@@ -101,7 +104,8 @@ impl Adapter for Claude {
         transcript::read(thread, line)
     }
 
-    /// `--resume ID` finds it in any folder; the picker shows those of the working directory.
+    /// `claude --resume ID` finds a transcript in any folder, but Claude Code's list of conversations shows only the folder that is
+    /// named after the working directory.
     fn local_path(&self, file: &str, cwd: &Path) -> String {
         let folder = cwd.to_string_lossy().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
         format!("projects/{folder:.200}/{}", file.splitn(3, '/').last().unwrap_or(file))

@@ -1,4 +1,5 @@
-//! Builds the arguments and configuration that make Claude Code start without a dialog and stay inside its runner.
+//! Builds the arguments and configuration files for Claude Code, so that it starts without asking anything and keeps all its
+//! processes inside the runner. `start.dir` is the session's own directory for Claude Code's settings and transcripts.
 
 use std::path::Path;
 
@@ -8,7 +9,7 @@ use super::{Claude, GRAMMAR, LOGIN, status, stream::Stream};
 use crate::adapter::{Adapter, Host, Launch};
 use crate::home::json;
 use crate::questions::hook;
-use crate::said::Loose;
+use crate::readable::LenientJson;
 use crate::{Error, MEMORY, Mode, Result, Start, files};
 
 const SETTINGS: &str = "run/settings.json";
@@ -25,51 +26,58 @@ const NO_LOGIN: &str = "Claude Code has no login on this host. Give all hosts on
     ANTHROPIC_API_KEY`, or set CLAUDE_CODE_OAUTH_TOKEN to what `claude setup-token` prints.";
 
 pub(super) fn plan(start: &Start, host: &Host) -> Result<Launch> {
-    let mut own = GRAMMAR.parse(&start.command);
+    let mut user_args = GRAMMAR.parse(&start.command);
     let mut launch = Launch::default();
-    let is_driven = start.mode != Mode::Terminal && !own.has("--output-format --input-format");
-    let hook = hook::handler(start).filter(|_| !is_driven);
-    configure(start, host, own.take_value("--settings"), hook, &mut launch)?;
-    own.take("-p --print");
-    launch.add(["--settings", &files::shown(&start.dir, SETTINGS)]);
+    // In a task or chat, Stratavore talks to Claude Code through pipes, unless the user has chosen a format. Questions then arrive
+    // there, and need no hook.
+    let uses_pipes = start.mode != Mode::Terminal && !user_args.has("--output-format --input-format");
+    let hook = hook::handler(start).filter(|_| !uses_pipes);
+    configure(start, host, user_args.take_value("--settings"), hook, &mut launch)?;
+    user_args.take("-p --print");
+    launch.add(["--settings", &files::path_string(&start.dir, SETTINGS)]);
     match &host.resume {
         Some(id) => launch.add(["--resume", id]),
-        // A file without a message can neither be resumed nor begun again: the program then makes up an id.
+        // The session's id has a transcript without a message. Claude Code can neither resume it nor reuse its id, so it is left to
+        // choose a new id.
         None if host.transcripts.iter().any(|file| Claude.thread_of(file) == start.session) => {}
         None => launch.add(["--session-id", &start.session]),
     }
-    // With a name it does not ask the model for a title.
-    if !own.has("-n --name") && !start.name.is_empty() {
+    // If the conversation has a name, Claude Code does not spend a request on a title.
+    if !user_args.has("-n --name") && !start.name.is_empty() {
         launch.add(["--name", &start.name]);
     }
-    if let Some(model) = start.model.as_ref().filter(|_| !own.has("--model")) {
+    if let Some(model) = start.model.as_ref().filter(|_| !user_args.has("--model")) {
         launch.add(["--model", model]);
     }
     if start.mode != Mode::Terminal {
         launch.add(["-p"]);
     }
-    launch.add(own.typed());
+    launch.add(user_args.typed());
     launch.env.push(("DISABLE_AUTOUPDATER", "1".into()));
-    let message = host.first_message(own.words.first(), start);
-    if !is_driven {
-        launch.env.push(("CLAUDE_CODE_DIAGNOSTICS_FILE", files::shown(&start.dir, status::DIAGNOSTICS)));
-        launch.no_stdin = start.mode != Mode::Terminal && message.is_some() && !own.has("--input-format");
+    let message = host.first_message(user_args.words.first(), start);
+    if !uses_pipes {
+        launch
+            .env
+            .push(("CLAUDE_CODE_DIAGNOSTICS_FILE", files::path_string(&start.dir, status::DIAGNOSTICS)));
+        launch.no_stdin =
+            start.mode != Mode::Terminal && message.is_some() && !user_args.has("--input-format");
         launch.add(message.iter().flat_map(|message| ["--", message]));
         return Ok(launch);
     }
     launch.add(["--input-format", "stream-json", "--output-format", "stream-json", "--verbose"]);
-    if !own.has("--permission-prompt-tool --permission-prompts") {
+    if !user_args.has("--permission-prompt-tool --permission-prompts") {
         launch.add(["--permission-prompt-tool", "stdio"]);
     }
     launch.env.push(("CLAUDE_CODE_EMIT_SESSION_STATE_EVENTS", "1".into()));
     Ok(Launch { dialogue: Some(Box::new(Stream::default())), message, ..launch })
 }
 
-fn object(host: &Host, path: &Path) -> Value {
+/// Reads a JSON object from a file. It is empty if the file is missing or invalid.
+fn read_object(host: &Host, path: &Path) -> Value {
     (host.read)(path).and_then(|bytes| json::parse(&bytes)).unwrap_or_else(|| json!({}))
 }
 
-/// Any non-object along the path is replaced by an object.
+/// Sets a nested value. Any value along the path that is not an object is replaced by an object.
 fn set(mut target: &mut Value, path: &[&str], value: impl Into<Value>) {
     for key in path {
         if !target.is_object() {
@@ -80,61 +88,64 @@ fn set(mut target: &mut Value, path: &[&str], value: impl Into<Value>) {
     *target = value.into();
 }
 
-/// Neither of the two files is copied to other hosts.
+/// Adds the files [`SETTINGS`] and [`STATE`] to `launch`. Neither is copied to other hosts. `settings_argument` is the value of the user's
+/// `--settings`.
 fn configure(
     start: &Start,
     host: &Host,
-    own: Option<String>,
+    settings_argument: Option<String>,
     hook: Option<Value>,
     launch: &mut Launch,
 ) -> Result<()> {
-    // The program takes one `--settings` only, so ours are added to the person's.
-    let own = own.unwrap_or_else(|| "{}".to_owned());
-    let settings = json::parse(own.as_bytes()).or_else(|| json::parse(&(host.read)(Path::new(&own))?));
+    // Claude Code takes only one `--settings`, so Stratavore's settings are added to the user's.
+    let argument = settings_argument.unwrap_or_else(|| "{}".to_owned());
+    let settings =
+        json::parse(argument.as_bytes()).or_else(|| json::parse(&(host.read)(Path::new(&argument))?));
     let mut settings = settings.ok_or_else(|| {
         Error::Invalid(
             "--settings is neither a JSON object nor a file with one on this host. Name a file of the tree"
                 .into(),
         )
     })?;
-    // The agent view would move the session into a daemon outside of the runner.
+    // Claude Code's "agent view" would move the session into a daemon outside the runner.
     settings["disableAgentView"] = true.into();
     settings["crossSessionInbound"] = "refuse".into();
     settings["cleanupPeriodDays"] = 3650.into();
     settings["skipDangerousModePermissionPrompt"] = true.into();
-    settings["autoMemoryDirectory"] = files::shown(&start.dir, MEMORY).into();
+    settings["autoMemoryDirectory"] = files::path_string(&start.dir, MEMORY).into();
     if let Some(hook) = hook {
         let mut all = settings["hooks"]["PermissionRequest"].list().to_vec();
         all.push(json!({"hooks": [hook]}));
         set(&mut settings, &["hooks", "PermissionRequest"], all);
     }
-    let personal = object(host, &start.dir.join("settings.json"));
-    let local = object(host, &start.tree.join(".claude/settings.local.json"));
-    // The user's mode takes precedence over the repository's; on its own the program ranks them the other way round.
-    let mode = |of: &Value| of.pointer("/permissions/defaultMode").cloned();
-    if let (None, None, Some(mode)) = (mode(&settings), mode(&local), mode(&personal)) {
+    let user_settings = read_object(host, &start.dir.join("settings.json"));
+    let local = read_object(host, &start.tree.join(".claude/settings.local.json"));
+    // The user's permission mode must take precedence over the repository's. Claude Code itself ranks them the other way round.
+    let mode = |settings: &Value| settings.pointer("/permissions/defaultMode").cloned();
+    if let (None, None, Some(mode)) = (mode(&settings), mode(&local), mode(&user_settings)) {
         set(&mut settings, &["permissions", "defaultMode"], mode);
     }
 
-    let mut state = object(host, &start.dir.join(STATE));
+    let mut state = read_object(host, &start.dir.join(STATE));
     state["hasCompletedOnboarding"] = true.into();
     for folder in &host.trusted {
         set(&mut state, &["projects", folder, "hasTrustDialogAccepted"], true);
     }
     if LOGIN_VARIABLES.iter().all(|name| (host.env)(name).is_none()) {
-        borrow_login(host, &mut settings, &mut state, launch);
-        let kept = launch.login.is_some() || (host.read)(&start.dir.join(LOGIN)).is_some();
-        if !kept
+        use_host_login(host, &mut settings, &mut state, launch);
+        let has_login_file = launch.login.is_some() || (host.read)(&start.dir.join(LOGIN)).is_some();
+        if !has_login_file
             && state["primaryApiKey"].is_null()
-            && ![&settings, &personal, &local].into_iter().any(has_login)
+            && ![&settings, &user_settings, &local].into_iter().any(has_login)
         {
             launch.notes.push(NO_LOGIN.to_owned());
         }
     }
-    // Settings would win over the runner's environment.
+    // An endpoint in another settings file would override the runner's environment, so the environment's value is set here too.
     if let Some(url) = (host.env)("ANTHROPIC_BASE_URL") {
         set(&mut settings, &["env", "ANTHROPIC_BASE_URL"], url);
     }
+    // In a terminal Claude Code asks whether to use an API key, unless the key's last 20 characters are listed as approved.
     let key = (host.env)("ANTHROPIC_API_KEY");
     if let Some(key) = key.as_deref().or_else(|| settings["env"]["ANTHROPIC_API_KEY"].as_str()).map(str::trim)
         && start.mode == Mode::Terminal
@@ -151,50 +162,63 @@ fn has_login(settings: &Value) -> bool {
         || LOGIN_VARIABLES.iter().any(|name| !settings["env"][name].is_null())
 }
 
-/// The login of the host's user, from the three places where it can be.
-fn borrow_login(host: &Host, settings: &mut Value, state: &mut Value, launch: &mut Launch) {
-    let Some(home) = Claude.facts().usual_home(host.env).filter(|_| !has_login(settings)) else { return };
+/// Uses the login of the Unix user that the host's agent runs as. It can be in that user's credentials file, state file or
+/// settings.
+fn use_host_login(host: &Host, settings: &mut Value, state: &mut Value, launch: &mut Launch) {
+    let Some(home) = Claude.properties().default_home(host.env).filter(|_| !has_login(settings)) else {
+        return;
+    };
     launch.login = Some(home.join(LOGIN)).filter(|file| (host.read)(file).is_some());
-    let moved = (host.env)("CLAUDE_CONFIG_DIR").is_some();
-    let theirs = object(host, &if moved { home.join(STATE) } else { home.with_file_name(STATE) });
+    let has_custom_home = (host.env)("CLAUDE_CONFIG_DIR").is_some();
+    let of_host_user =
+        read_object(host, &if has_custom_home { home.join(STATE) } else { home.with_file_name(STATE) });
     for key in ["oauthAccount", "primaryApiKey"] {
-        if let Some(value) = theirs.get(key) {
+        if let Some(value) = of_host_user.get(key) {
             state[key] = value.clone();
         }
     }
-    let theirs = object(host, &home.join("settings.json"));
-    if let Some(command) = theirs.get("apiKeyHelper") {
+    let of_host_user = read_object(host, &home.join("settings.json"));
+    if let Some(command) = of_host_user.get("apiKeyHelper") {
         settings["apiKeyHelper"] = command.clone();
     }
-    // All of them: region and endpoint belong to such a login.
-    for (name, value) in theirs["env"].as_object().filter(|_| has_login(&theirs)).into_iter().flatten() {
+    // All variables are copied, because such a login also needs its region and endpoint.
+    for (name, value) in
+        of_host_user["env"].as_object().filter(|_| has_login(&of_host_user)).into_iter().flatten()
+    {
         set(settings, &["env", name], value.clone());
     }
 }
 
+/// Whether Claude Code's settings select an endpoint, an HTTP proxy or certificates, so that Stratavore's model proxy must not be
+/// used. `has_url` is true if the environment names an endpoint.
 pub(super) fn has_own_route(start: &Start, host: &Host, has_url: bool) -> bool {
     const URL: &str = "ANTHROPIC_BASE_URL";
     const CERTIFICATE: &str = "CLAUDE_CODE_CLIENT_CERT";
     let network =
         ["HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy", "NODE_EXTRA_CA_CERTS", CERTIFICATE];
     let sets = |settings: &Value, name: &str| !settings["env"][name].is_null();
-    let own = GRAMMAR.parse(&start.command).take_value("--settings").unwrap_or_default();
+    let argument = GRAMMAR.parse(&start.command).take_value("--settings").unwrap_or_default();
     let home = Claude
-        .facts()
-        .usual_home(host.env)
+        .properties()
+        .default_home(host.env)
         .filter(|_| LOGIN_VARIABLES.iter().all(|name| (host.env)(name).is_none()));
-    let borrowed = home.map(|home| object(host, &home.join("settings.json"))).filter(has_login);
+    let host_user_settings =
+        home.map(|home| read_object(host, &home.join("settings.json"))).filter(has_login);
     let files = [
         start.dir.join("settings.json"),
         start.tree.join(".claude/settings.json"),
         start.tree.join(".claude/settings.local.json"),
-        start.tree.join(&own),
+        start.tree.join(&argument),
     ];
-    let managed = object(host, Path::new("/etc/claude-code/managed-settings.json"));
-    let all = files.iter().map(|path| object(host, path)).chain(json::parse(own.as_bytes())).chain(borrowed);
-    // The proxy knows and honours the settings that are also in the environment.
-    let leads_past = |it: &Value| network.iter().any(|name| sets(it, name) && (host.env)(name).is_none());
+    let managed = read_object(host, Path::new("/etc/claude-code/managed-settings.json"));
+    let all = files
+        .iter()
+        .map(|path| read_object(host, path))
+        .chain(json::parse(argument.as_bytes()))
+        .chain(host_user_settings);
+    // Stratavore's model proxy honours these network settings if they are also in the environment.
+    let bypasses_proxy = |it: &Value| network.iter().any(|name| sets(it, name) && (host.env)(name).is_none());
     (host.env)(CERTIFICATE).is_some()
         || sets(&managed, URL)
-        || all.chain([managed]).any(|it| (!has_url && sets(&it, URL)) || leads_past(&it))
+        || all.chain([managed]).any(|it| (!has_url && sets(&it, URL)) || bypasses_proxy(&it))
 }

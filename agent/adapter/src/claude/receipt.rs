@@ -1,5 +1,8 @@
-//! Determines which answer took effect in Claude Code's terminal, where the dialog is open while the hook waits. The hook is not
-//! notified; the transcript has a line for its decision only if that decision took effect.
+//! Determines whether the answer from the inbox (the cluster's list of open questions) or the answer at the terminal took effect in
+//! Claude Code. The result is called a receipt.
+//!
+//! Claude Code shows its dialog while the hook waits for the inbox, and does not tell the hook if a person answers the dialog
+//! first. But the transcript has a line for the hook's decision only if that decision took effect.
 
 use std::io::{BufRead, BufReader, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -7,24 +10,25 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 
 use crate::files;
-use crate::questions::{Call, Receipt, digest};
-use crate::said::Loose;
+use crate::questions::{Receipt, ToolCall, digest};
+use crate::readable::LenientJson;
 use crate::status::{now_ms, parse_ms};
 
 const DECISION: &str = "hook_permission_decision";
 /// How far back from a question to search for its tool call.
-const BACK_BYTES: u64 = 8 << 20;
+const SEARCH_BACK_BYTES: u64 = 8 << 20;
 const READ_BYTES_MAX: u64 = 64 << 20;
 /// Between two dialogs the program counts as busy for a moment.
 const BETWEEN_DIALOGS_MS: u64 = 2000;
 
-/// Built from the hook's input, which has no call id.
-pub(crate) fn call(request: &Value) -> Call {
+/// Identifies the tool call in the hook's input. That input has no call id, so the tool's name and a hash of its input are used.
+pub(crate) fn tool_call(request: &Value) -> ToolCall {
     let main = PathBuf::from(request["transcript_path"].text());
     let sub_agent = request["agent_id"].as_str();
-    let own = sub_agent.map(|id| main.with_extension("").join(format!("subagents/agent-{id}.jsonl")));
-    let transcript = own.unwrap_or(main);
-    Call {
+    let of_sub_agent =
+        sub_agent.map(|id| main.with_extension("").join(format!("subagents/agent-{id}.jsonl")));
+    let transcript = of_sub_agent.unwrap_or(main);
+    ToolCall {
         offset: transcript.metadata().map_or(0, |meta| meta.len()),
         transcript,
         at_ms: now_ms(),
@@ -34,19 +38,23 @@ pub(crate) fn call(request: &Value) -> Call {
     }
 }
 
-/// None while it is not known. `is_printed`: the hook has taken an answer.
-pub(crate) fn of(dir: &Path, call: &Call, is_printed: bool) -> Option<Receipt> {
-    let has_news = lines(&call.transcript, call.offset)
+/// Returns the receipt, or `None` while it is not known. `hook_has_answered` is true if the hook has passed an answer from the
+/// inbox to Claude Code.
+pub(crate) fn find(dir: &Path, call: &ToolCall, hook_has_answered: bool) -> Option<Receipt> {
+    let has_new_result = lines(&call.transcript, call.offset)
         .any(|line| line.contains("tool_result") || line.contains(DECISION));
-    let from = call.offset.saturating_sub(BACK_BYTES);
-    let told = has_news.then(|| judge(call, is_printed, lines(&call.transcript, from))).flatten();
-    // The transcript says nothing until the tool has ended, which may take hours.
+    let from = call.offset.saturating_sub(SEARCH_BACK_BYTES);
+    let receipt = has_new_result
+        .then(|| from_transcript(call, hook_has_answered, lines(&call.transcript, from)))
+        .flatten();
+    // After an answer at the terminal the transcript shows nothing until the tool has ended, which may take hours. So Claude Code's
+    // status is checked too.
     let dialog_is_gone = || {
         super::status::not_waiting_since(dir)
             .is_some_and(|since| since > call.at_ms && now_ms() > since.saturating_add(BETWEEN_DIALOGS_MS))
     };
-    told.or_else(|| {
-        (!is_printed && !call.of_sub_agent && dialog_is_gone()).then(Receipt::unknown_terminal_answer)
+    receipt.or_else(|| {
+        (!hook_has_answered && !call.of_sub_agent && dialog_is_gone()).then(Receipt::unknown_terminal_answer)
     })
 }
 
@@ -66,7 +74,12 @@ struct Candidate {
     has_ended: bool,
 }
 
-fn judge(call: &Call, is_printed: bool, lines: impl Iterator<Item = String>) -> Option<Receipt> {
+/// Derives the receipt from the lines of the transcript.
+fn from_transcript(
+    call: &ToolCall,
+    hook_has_answered: bool,
+    lines: impl Iterator<Item = String>,
+) -> Option<Receipt> {
     let mut calls: Vec<Candidate> = Vec::new();
     let about_tools = lines.filter(|line| line.contains("tool_use") || line.contains(DECISION));
     for line in about_tools.filter_map(|line| serde_json::from_str::<Value>(&line).ok()) {
@@ -91,11 +104,12 @@ fn judge(call: &Call, is_printed: bool, lines: impl Iterator<Item = String>) -> 
             }
         }
     }
-    // The hook may be given the input in another form than the transcript has.
+    // Calls with the same input are preferred but not required, because the hook may get the input in another form than the
+    // transcript has.
     if calls.iter().any(|it| it.has_same_input) {
         calls.retain(|it| it.has_same_input);
     }
-    if is_printed && calls.iter().any(|it| it.is_decided) {
+    if hook_has_answered && calls.iter().any(|it| it.is_decided) {
         return Some(Receipt::Taken);
     }
     (!calls.is_empty() && calls.iter().all(|it| it.has_ended)).then(Receipt::unknown_terminal_answer)
@@ -111,7 +125,7 @@ mod tests {
         json!({"timestamp": format!("1970-01-01T00:00:{second:02}Z"), key: value}).to_string()
     }
 
-    fn used(second: u32, id: &str, command: &str) -> String {
+    fn tool_use(second: u32, id: &str, command: &str) -> String {
         line(
             second,
             "message",
@@ -119,26 +133,31 @@ mod tests {
         )
     }
 
-    fn ended(second: u32, id: &str) -> String {
+    fn tool_result(second: u32, id: &str) -> String {
         line(second, "message", json!({"content": [{"type": "tool_result", "tool_use_id": id}]}))
     }
 
     #[test]
-    fn only_lines_about_the_call_that_asked_are_its_receipt() {
-        let call = Call { at_ms: 10_000, tool: "Bash".into(), digest: digest("\"make\""), ..Call::default() };
+    fn lines_about_other_tool_calls_do_not_decide_the_receipt() {
+        let call = ToolCall {
+            at_ms: 10_000,
+            tool: "Bash".into(),
+            digest: digest("\"make\""),
+            ..ToolCall::default()
+        };
         let decided = |second, id| line(second, "attachment", json!({"type": DECISION, "toolUseID": id}));
         let before = [
-            used(1, "old", "make"),
+            tool_use(1, "old", "make"),
             decided(2, "old"),
-            ended(3, "old"),
-            used(8, "it", "make"),
-            used(9, "beside", "ls"),
+            tool_result(3, "old"),
+            tool_use(8, "it", "make"),
+            tool_use(9, "beside", "ls"),
         ];
-        let after = |more: Vec<String>| judge(&call, true, before.iter().cloned().chain(more));
-        assert_eq!(after(vec![ended(11, "beside")]), None);
-        assert_eq!(after(vec![decided(11, "it"), ended(12, "it")]), Some(Receipt::Taken));
+        let after = |more: Vec<String>| from_transcript(&call, true, before.iter().cloned().chain(more));
+        assert_eq!(after(vec![tool_result(11, "beside")]), None);
+        assert_eq!(after(vec![decided(11, "it"), tool_result(12, "it")]), Some(Receipt::Taken));
         assert_eq!(
-            after(vec![ended(12, "it"), used(13, "next", "make"), decided(14, "next")]),
+            after(vec![tool_result(12, "it"), tool_use(13, "next", "make"), decided(14, "next")]),
             Some(Receipt::unknown_terminal_answer())
         );
     }

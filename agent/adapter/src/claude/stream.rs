@@ -1,17 +1,19 @@
-//! Tasks and chats with Claude Code, in its format `stream-json`.
+//! Runs Claude Code as a task or chat, by exchanging lines of JSON with it in its format `stream-json`.
 
 use serde_json::{Value, json};
 
 use super::asks::{self, CHOICE};
 use super::transcript;
 use crate::dialogue::{Dialogue, Effect, Part, Question};
-use crate::said::{self, Loose, TranscriptEntry};
+use crate::readable::{self, LenientJson, TranscriptEntry};
 use crate::{Activity, status};
 
 #[derive(Default)]
 pub(super) struct Stream {
-    /// The program says when it is idle. A `result` is too early: a sub-agent's report begins another turn.
-    tells_state: bool,
+    /// Claude Code has reported that it is busy, so it will also report when it is idle. That is more reliable than its `result`
+    /// line, after which a sub-agent's report may begin another turn.
+    reports_state: bool,
+    /// The error of the last `result` line.
     error: Option<String>,
 }
 
@@ -22,7 +24,7 @@ impl Dialogue for Stream {
         )]
     }
 
-    fn tell(&mut self, message: &str) -> Vec<Effect> {
+    fn send_message(&mut self, message: &str) -> Vec<Effect> {
         vec![Effect::send(&json!({"type": "user", "message": {"role": "user", "content": message}}))]
     }
 
@@ -31,17 +33,17 @@ impl Dialogue for Stream {
         vec![Effect::send(&json!({"type": "control_request", "request_id": "interrupt", "request": request}))]
     }
 
-    fn hear(&mut self, line: &Value) -> Vec<Effect> {
+    fn on_output(&mut self, line: &Value) -> Vec<Effect> {
         match (line["type"].text(), line["subtype"].text()) {
             ("control_response", _) if line["response"]["request_id"] == "begin" => vec![Effect::Ready(None)],
             ("control_request", _) => vec![question(line)],
             ("control_cancel_request", _) => vec![Effect::Withdraw(line["request_id"].clone())],
-            ("system", "init") => Vec::from_iter(line["session_id"].name().map(Effect::Identify)),
+            ("system", "init") => Vec::from_iter(line["session_id"].name().map(Effect::SetConversationId)),
             ("system", "session_state_changed") if line["state"] != "idle" => {
-                self.tells_state = true;
+                self.reports_state = true;
                 vec![Effect::Busy(Activity::Working)]
             }
-            ("system", "session_state_changed") if std::mem::take(&mut self.tells_state) => {
+            ("system", "session_state_changed") if std::mem::take(&mut self.reports_state) => {
                 vec![Effect::Ready(self.error.take())]
             }
             ("system", "api_retry") => {
@@ -55,30 +57,32 @@ impl Dialogue for Stream {
                 vec![Effect::note(&text), Effect::Busy(Activity::Throttled { until_ms })]
             }
             ("conversation_reset", _) => vec![Effect::note("A new conversation begins.")],
-            // An error comes again as the result.
+            // A message with an error is skipped, because the `result` line repeats the error.
             ("assistant" | "user", _) if line["error"].is_null() => {
-                let all = transcript::content(line).into_iter().filter(|said| said.role != "person");
-                let main = line["parent_tool_use_id"].is_null();
-                let shown = all.map(|said| Effect::Show(if main { said } else { said.of_sub_agent() }));
-                shown.chain(self.tells_state.then_some(Effect::Busy(Activity::Working))).collect()
+                let all = transcript::content(line).into_iter().filter(|entry| entry.role != "person");
+                let is_main_thread = line["parent_tool_use_id"].is_null();
+                let shown =
+                    all.map(|entry| Effect::Show(if is_main_thread { entry } else { entry.of_sub_agent() }));
+                shown.chain(self.reports_state.then_some(Effect::Busy(Activity::Working))).collect()
             }
             ("result", subtype) => {
-                let reasons = [line["result"].prose(), line["errors"].prose(), subtype.to_owned()];
+                let reasons =
+                    [line["result"].content_text(), line["errors"].content_text(), subtype.to_owned()];
                 self.error =
                     reasons.into_iter().find(|reason| line["is_error"] == true && !reason.is_empty());
-                let mut effects = Vec::from_iter(line["session_id"].name().map(Effect::Identify));
+                let mut effects = Vec::from_iter(line["session_id"].name().map(Effect::SetConversationId));
                 effects.extend(
                     line.get("structured_output")
                         .map(|it| Effect::Show(TranscriptEntry::new("agent", &it.to_string()))),
                 );
-                effects.extend((!self.tells_state).then(|| Effect::Ready(self.error.take())));
+                effects.extend((!self.reports_state).then(|| Effect::Ready(self.error.take())));
                 effects
             }
             _ => Vec::new(),
         }
     }
 
-    fn takes_reasons(&self) -> bool {
+    fn accepts_denial_reason(&self) -> bool {
         true
     }
 
@@ -102,7 +106,7 @@ fn question(line: &Value) -> Effect {
             let asked = asks::parts(tool, &request["input"], &request["permission_suggestions"]);
             asked
                 .into_iter()
-                .map(|asked| Part::permission(&said::call(tool, &request["input"]), asked))
+                .map(|asked| Part::permission(&readable::describe_call(tool, &request["input"]), asked))
                 .collect()
         }
         _ => return respond(&json!({"subtype": "error", "request_id": id, "error": "Not supported"})),

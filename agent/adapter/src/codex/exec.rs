@@ -1,11 +1,12 @@
-//! A task with Codex: the events of `codex exec --json`, which reads one message from stdin and asks nothing.
+//! Runs Codex as a task, through the events of `codex exec --json`. That command reads one message from stdin, asks no questions in
+//! its output, and exits when the work is done.
 
 use serde_json::Value;
 
 use super::transcript::{completed, error, started};
 use crate::Activity;
 use crate::dialogue::{Dialogue, Effect};
-use crate::said::Loose;
+use crate::readable::LenientJson;
 
 pub(super) struct Exec;
 
@@ -14,16 +15,16 @@ impl Dialogue for Exec {
         vec![Effect::Ready(None)]
     }
 
-    fn tell(&mut self, message: &str) -> Vec<Effect> {
+    fn send_message(&mut self, message: &str) -> Vec<Effect> {
         vec![Effect::Send(message.to_owned())]
     }
 
-    fn hear(&mut self, line: &Value) -> Vec<Effect> {
-        let working = |said: Option<_>| {
-            said.map(Effect::Show).into_iter().chain([Effect::Busy(Activity::Working)]).collect()
+    fn on_output(&mut self, line: &Value) -> Vec<Effect> {
+        let working = |entry: Option<_>| {
+            entry.map(Effect::Show).into_iter().chain([Effect::Busy(Activity::Working)]).collect()
         };
         match line["type"].text() {
-            "thread.started" => Vec::from_iter(line["thread_id"].name().map(Effect::Identify)),
+            "thread.started" => Vec::from_iter(line["thread_id"].name().map(Effect::SetConversationId)),
             "item.started" => working(started(&line["item"])),
             "item.completed" => working(completed(&line["item"])),
             "error" if line["message"].text().starts_with("Reconnecting") => {
@@ -37,7 +38,7 @@ impl Dialogue for Exec {
         }
     }
 
-    fn is_single(&self) -> bool {
+    fn takes_one_message(&self) -> bool {
         true
     }
 }

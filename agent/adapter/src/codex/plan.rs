@@ -1,4 +1,5 @@
-//! Builds Codex's command lines. We set everything with `-c`, so the user's `config.toml` stays unchanged.
+//! Builds the command line that starts Codex in one of three modes: with its own screen (terminal), as `codex exec` (task), or as
+//! `codex app-server` (chat). All settings are passed with `-c`, so the user's `config.toml` stays unchanged.
 
 use serde_json::{Value, json};
 
@@ -12,75 +13,76 @@ const EXEC_ONLY: &str = "--skip-git-repo-check --trust --color --json --experime
 const TERMINAL_ONLY: &str = "--no-alt-screen --no-daemon";
 
 pub(super) fn plan(start: &Start, host: &Host) -> Launch {
-    let mut own = GRAMMAR.parse(&start.command);
-    let typed = own.words.get(usize::from(own.calls(0, EXEC))).filter(|prompt| *prompt != "-");
+    let mut user_args = GRAMMAR.parse(&start.command);
+    let typed =
+        user_args.words.get(usize::from(user_args.has_subcommand(0, EXEC))).filter(|prompt| *prompt != "-");
     let mut launch = Launch { message: host.first_message(typed, start), ..Launch::default() };
-    if host.begun {
-        // They belong to the first prompt.
-        own.take("-i --image");
+    if host.has_conversation {
+        // The images belong to the first prompt, which an earlier run has sent.
+        user_args.take("-i --image");
     }
-    own.take(if start.mode == Mode::Terminal { EXEC_ONLY } else { TERMINAL_ONLY });
+    user_args.take(if start.mode == Mode::Terminal { EXEC_ONLY } else { TERMINAL_ONLY });
     match start.mode {
         Mode::Terminal => launch.add(host.resume.as_ref().map(|_| "resume")),
         Mode::Task => {
-            launch.arguments = own.take("-a --ask-for-approval --search");
+            launch.arguments = user_args.take("-a --ask-for-approval --search");
             launch.add(["exec"]);
         }
         Mode::Chat => launch.add(["app-server"]),
     }
-    configure(start, host, &own, &mut launch);
+    configure(start, host, &user_args, &mut launch);
     match start.mode {
         Mode::Terminal => {
-            launch.add(own.typed().chain(["--"]).chain(host.resume.as_deref()));
+            launch.add(user_args.typed().chain(["--"]).chain(host.resume.as_deref()));
             launch.arguments.extend(launch.message.take());
         }
-        Mode::Task => task(host, own, &mut launch),
-        Mode::Chat => chat(host, own, &mut launch),
+        Mode::Task => task(host, user_args, &mut launch),
+        Mode::Chat => chat(host, user_args, &mut launch),
     }
     launch
 }
 
-fn task(host: &Host, mut own: Arguments, launch: &mut Launch) {
-    let raw = !own.take("--json --experimental-json").is_empty();
-    own.take("--skip-git-repo-check");
-    // Else a resumed thread works in the directory that it had on its last host.
-    if !own.has("-C --cd") {
+fn task(host: &Host, mut user_args: Arguments, launch: &mut Launch) {
+    let wants_json_output = !user_args.take("--json --experimental-json").is_empty();
+    user_args.take("--skip-git-repo-check");
+    // Without `-C`, a resumed conversation would work in the directory that it had on its last host.
+    if !user_args.has("-C --cd") {
         launch.add(["-C", "."]);
     }
-    launch.add(own.typed().chain(["--skip-git-repo-check", "--json"]));
+    launch.add(user_args.typed().chain(["--skip-git-repo-check", "--json"]));
     match &host.resume {
         Some(id) => launch.add(["resume", "--", id]),
         None => launch.add(["--"]),
     }
-    let argument = launch.message.take_if(|_| raw);
+    let argument = launch.message.take_if(|_| wants_json_output);
     launch.no_stdin = argument.is_some();
     launch.add([argument.as_deref().unwrap_or("-")]);
-    if !raw {
+    if !wants_json_output {
         launch.dialogue = Some(Box::new(Exec));
     }
 }
 
-/// The server takes as thread parameters what the other modes take as options.
-fn chat(host: &Host, mut own: Arguments, launch: &mut Launch) {
+/// `codex app-server` takes as parameters of the conversation (which Codex calls a thread) what the other modes take as options.
+fn chat(host: &Host, mut user_args: Arguments, launch: &mut Launch) {
     let mut thread = json!({
-        "cwd": own.take_value("-C --cd").as_ref().or_else(|| host.trusted.first()),
-        "model": own.take_value("-m --model"),
-        "sandbox": own.take_value("-s --sandbox"),
-        "approvalPolicy": own.take_value("-a --ask-for-approval"),
+        "cwd": user_args.take_value("-C --cd").as_ref().or_else(|| host.trusted.first()),
+        "model": user_args.take_value("-m --model"),
+        "sandbox": user_args.take_value("-s --sandbox"),
+        "approvalPolicy": user_args.take_value("-a --ask-for-approval"),
     });
-    if !own.take("--dangerously-bypass-approvals-and-sandbox --yolo").is_empty() {
+    if !user_args.take("--dangerously-bypass-approvals-and-sandbox --yolo").is_empty() {
         thread["sandbox"] = "danger-full-access".into();
         thread["approvalPolicy"] = "never".into();
     }
-    if !own.take("--approve-for-me").is_empty() {
+    if !user_args.take("--approve-for-me").is_empty() {
         thread["approvalsReviewer"] = "auto_review".into();
     }
-    if !own.take("--search").is_empty() {
+    if !user_args.take("--search").is_empty() {
         launch.add(["-c", "web_search=live"]);
     }
-    own.take("--skip-git-repo-check");
-    launch.arguments.extend(own.take("-c --config --enable --disable --strict-config"));
-    for option in own.options {
+    user_args.take("--skip-git-repo-check");
+    launch.arguments.extend(user_args.take("-c --config --enable --disable --strict-config"));
+    for option in user_args.options {
         launch
             .notes
             .push(format!("a chat with Codex ignores {}. Use `-c KEY=VALUE`, or a terminal.", option.name));
@@ -88,31 +90,31 @@ fn chat(host: &Host, mut own: Arguments, launch: &mut Launch) {
     launch.dialogue = Some(Box::new(Server::new(thread, host.resume.clone())));
 }
 
-/// A JSON string is also a valid TOML string.
+/// Quotes text for a `-c` setting. A JSON string is also a valid TOML string.
 pub(super) fn quoted(text: &str) -> Value {
     text.into()
 }
 
-fn configure(start: &Start, host: &Host, own: &Arguments, launch: &mut Launch) {
-    let personal = configuration(&start.dir, host.read);
+fn configure(start: &Start, host: &Host, user_args: &Arguments, launch: &mut Launch) {
+    let user_config = configuration(&start.dir, host.read);
     let trusted: Vec<_> =
         host.trusted.iter().map(|it| format!("{}={{trust_level=\"trusted\"}}", quoted(it))).collect();
     let mut settings = vec![
-        // The daemon would carry the session out of the runner.
+        // Codex's daemon would run the session outside the runner, where Stratavore could not stop it.
         "features.daemon_auto_start=false".to_owned(),
         "check_for_update_on_startup=false".to_owned(),
         "tui.resume_cwd=current".to_owned(),
         format!("projects={{{}}}", trusted.join(",")),
     ];
     settings.extend(start.model.as_ref().map(|model| format!("model={}", quoted(model))));
-    let mentioned = |key| own.typed().any(|word| word.contains(key));
+    let mentioned = |key| user_args.typed().any(|word| word.contains(key));
     if start.mode == Mode::Terminal {
         let filter = (host.env)("RUST_LOG");
-        settings.push(format!("log_dir={}", quoted(&files::shown(&start.dir, crate::status::FOLDER))));
+        settings.push(format!("log_dir={}", quoted(&files::path_string(&start.dir, crate::status::FOLDER))));
         launch.env.push(("RUST_LOG", format!("{},{}", filter.as_deref().unwrap_or("error"), status::FILTER)));
-        // Our filter is not meant for the programs that the agent runs.
+        // The commands that Codex runs must not inherit this log filter.
         if filter.is_none()
-            && !personal.contains("shell_environment_policy")
+            && !user_config.contains("shell_environment_policy")
             && !mentioned("shell_environment_policy")
         {
             settings.push("shell_environment_policy.exclude=[\"RUST_LOG\"]".to_owned());
@@ -120,11 +122,11 @@ fn configure(start: &Start, host: &Host, own: &Arguments, launch: &mut Launch) {
     }
     settings
         .extend(hook::handler(start).map(|handler| hook_settings(&handler, start.mode)).unwrap_or_default());
-    settings.extend(provider::settings(start, host, own, &personal, launch));
+    settings.extend(provider::settings(start, host, user_args, &user_config, launch));
     launch.add(settings.iter().flat_map(|setting| ["-c", setting]));
 }
 
-/// A hook through which a request of Codex reaches the inbox.
+/// A hook through which a request of Codex reaches the inbox, the cluster's list of everything that waits for a person.
 struct Hook {
     event: &'static str,
     /// The event as Codex spells it in its list of trusted hooks.

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use crate::questions::asker::Asker;
 use crate::questions::{Question, Receipt, hook};
-use crate::said::Loose;
+use crate::readable::LenientJson;
 use crate::{Kind, conversation, files, run};
 
 /// Begins each message that carries an answer from the inbox, which distinguishes it from a message that a person has typed.
@@ -37,7 +37,7 @@ pub(crate) fn ask_and_wait(request: &Value, dir: &Path) -> Option<Value> {
         let question = Question { hidden: true, ..Question::options(input) };
         let posted = asker.post(&question, None).ok()?;
         let answer = question.as_typed(&hook::wait(&asker, &posted)?);
-        posted.settle(&Receipt::Taken);
+        posted.finish(&Receipt::Taken);
         answers.push(format!("{} = {}", input["question"], Value::from(answer)));
     }
     let reason = format!(
@@ -70,7 +70,7 @@ pub(crate) fn ask_in_background(request: &Value, dir: &Path, codex: &OsStr) -> O
                     question.as_typed(&answer)
                 );
                 if queue_message(codex, dir, request["session_id"].text(), &message) {
-                    posted.settle(&Receipt::Taken);
+                    posted.finish(&Receipt::Taken);
                 } else {
                     let text =
                         format!("{}\n`codex queue` has failed, so Codex lacks the answer.", question.text);
@@ -78,8 +78,8 @@ pub(crate) fn ask_in_background(request: &Value, dir: &Path, codex: &OsStr) -> O
                     pending.extend(asker.post(&question, None).ok().map(|posted| (posted, question)));
                 }
             } else if is_superseded {
-                posted.settle(&Receipt::unknown_terminal_answer());
-            } else if !posted.is_over() {
+                posted.finish(&Receipt::unknown_terminal_answer());
+            } else if !posted.is_removed() {
                 pending.push((posted, question));
             }
         }
@@ -100,13 +100,13 @@ pub(crate) fn list_plan(request: &Value, dir: &Path) -> Option<()> {
     let mut asker = Asker::open(dir).ok()?;
     let posted =
         asker.post(&Question::at_terminal(&format!("Implement this plan?\n{}", plan.trim())), None).ok()?;
-    while !transcript.is_superseded() && !posted.is_over() {
+    while !transcript.is_superseded() && !posted.is_removed() {
         asker.wait_for_wakeup();
         asker.clear_wakeup();
         transcript.read_new_lines();
     }
-    if !posted.is_over() {
-        posted.settle(&Receipt::unknown_terminal_answer());
+    if !posted.is_removed() {
+        posted.finish(&Receipt::unknown_terminal_answer());
     }
     Some(())
 }
@@ -181,7 +181,7 @@ impl<'a> TranscriptFollower<'a> {
         match (event["type"].text(), item["type"].text()) {
             ("task_complete" | "turn_aborted", _) => self.has_turn_ended |= is_own_turn,
             ("item_completed", "UserMessage") => {
-                self.has_later_message |= self.has_asked && !item.prose().starts_with(ANSWER_PREFIX);
+                self.has_later_message |= self.has_asked && !item.content_text().starts_with(ANSWER_PREFIX);
             }
             ("item_completed", "Plan") if is_own_turn && call_id.is_none() => {
                 (self.has_asked, self.has_later_message) = (true, false);
@@ -197,6 +197,8 @@ impl<'a> TranscriptFollower<'a> {
         let mut new = Kind::Codex.transcripts(self.dir);
         new.retain(|file| !self.earlier_transcripts.contains(file));
         self.has_later_message
-            || conversation::heads(Kind::Codex, self.dir, &new).iter().any(|head| head.parent.is_none())
+            || conversation::read_headers(Kind::Codex, self.dir, &new)
+                .iter()
+                .any(|header| header.parent.is_none())
     }
 }

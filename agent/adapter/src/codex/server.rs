@@ -1,23 +1,25 @@
-//! A chat with Codex: JSON-RPC with `codex app-server`, which can ask questions.
+//! Runs Codex as a chat, by speaking JSON-RPC with `codex app-server`. Unlike `codex exec`, the server can ask questions. Codex
+//! calls a conversation a thread, and each message, command or edit in it an item.
 
 use serde_json::{Value, json};
 
 use super::questions::ANSWER_PREFIX;
 use super::transcript::{completed, error, started};
 use crate::dialogue::{Dialogue, Effect, Part, PermissionAnswer, Question};
-use crate::said::{self, Loose};
+use crate::readable::{self, LenientJson};
 use crate::{Activity, questions};
 
 const CHOICE: &str = "item/tool/requestUserInput";
 const PERMISSIONS: &str = "item/permissions/requestApproval";
 
 pub(super) struct Server {
+    /// The parameters for starting or resuming the thread.
     settings: Value,
     thread: Option<String>,
     in_turn: bool,
     /// The id of the last turn.
     turn: Value,
-    /// A question about an edit does not repeat its files.
+    /// The item that started last. A request to approve an edit does not name the files, so they are taken from here.
     last_item: Value,
 }
 
@@ -26,7 +28,7 @@ impl Server {
         Server { settings, thread, in_turn: false, turn: Value::Null, last_item: Value::Null }
     }
 
-    fn open(&self) -> Effect {
+    fn open_thread(&self) -> Effect {
         let Some(id) = &self.thread else { return Effect::call("thread/start", &self.settings) };
         let mut settings = self.settings.clone();
         settings["threadId"] = id.as_str().into();
@@ -34,66 +36,73 @@ impl Server {
         Effect::call("thread/resume", &settings)
     }
 
-    fn response(&mut self, line: &Value) -> Vec<Effect> {
+    fn on_response(&mut self, line: &Value) -> Vec<Effect> {
         match (line["id"].text(), error(&line["error"])) {
-            ("initialize", None) => vec![Effect::send(&json!({"method": "initialized"})), self.open()],
+            ("initialize", None) => vec![Effect::send(&json!({"method": "initialized"})), self.open_thread()],
             ("thread/start" | "thread/resume", None) => {
                 self.thread = line["result"]["thread"]["id"].name();
-                self.thread.clone().map(Effect::Identify).into_iter().chain([Effect::Ready(None)]).collect()
+                self.thread
+                    .clone()
+                    .map(Effect::SetConversationId)
+                    .into_iter()
+                    .chain([Effect::Ready(None)])
+                    .collect()
             }
             // The turn may have ended just before it was interrupted.
             (_, None) | ("turn/interrupt", _) => Vec::new(),
             ("turn/start" | "thread/compact/start", error) => vec![Effect::Ready(error)],
-            (_, Some(error)) => vec![Effect::GiveUp(format!("Codex cannot open the conversation: {error}"))],
+            (_, Some(error)) => vec![Effect::Abort(format!("Codex cannot open the conversation: {error}"))],
         }
     }
 
-    fn request(&self, line: &Value) -> Effect {
+    fn on_request(&self, line: &Value) -> Effect {
         let params = &line["params"];
         let part = |call: &str, tool, input: &Value| {
             vec![Part::permission(call, questions::Question::permission(tool, input, true))]
         };
         let parts = match line["method"].text() {
             "item/commandExecution/requestApproval" => {
-                let whole = params["command"].text();
-                let mut input = json!({"command": script(whole).as_deref().unwrap_or(whole)});
+                let command = params["command"].text();
+                let mut input = json!({"command": script(command).as_deref().unwrap_or(command)});
                 for key in ["cwd", "reason", "additionalPermissions", "networkApprovalContext"] {
                     input[key] = params[key].clone();
                 }
-                part(&said::call("Shell", params), "Bash", &input)
+                part(&readable::describe_call("Shell", params), "Bash", &input)
             }
             "item/fileChange/requestApproval" => {
                 let changes = self.last_item["changes"].list();
-                let all = |key: &str| {
+                let joined = |key: &str| {
                     changes.iter().map(|change| change[key].text()).collect::<Vec<_>>().join("\n")
                 };
                 let moves = changes.iter().filter_map(|change| change["kind"]["move_path"].as_str());
-                let paths = moves.fold(all("path"), |paths, to| format!("{paths}\n{to}"));
+                let paths = moves.fold(joined("path"), |paths, to| format!("{paths}\n{to}"));
                 let call = started(&self.last_item).unwrap_or_default().text;
-                part(&call, "Edit", &json!({"path": paths, "diff": all("diff")}))
+                part(&call, "Edit", &json!({"path": paths, "diff": joined("diff")}))
             }
-            PERMISSIONS => {
-                part(&said::call("Access", &params["permissions"]), "Access", &params["permissions"])
-            }
+            PERMISSIONS => part(
+                &readable::describe_call("Access", &params["permissions"]),
+                "Access",
+                &params["permissions"],
+            ),
             CHOICE => params["questions"].list().iter().map(Part::choice).collect(),
             _ => return Effect::unknown_method(line),
         };
         Effect::Ask(Question { id: line["id"].clone(), request: line.clone(), parts })
     }
 
-    fn notification(&mut self, method: &str, params: &Value) -> Vec<Effect> {
-        let main = params["threadId"].as_str() == self.thread.as_deref();
-        let said = match method {
+    fn on_notification(&mut self, method: &str, params: &Value) -> Vec<Effect> {
+        let is_main_thread = params["threadId"].as_str() == self.thread.as_deref();
+        let entry = match method {
             "serverRequest/resolved" => return vec![Effect::Withdraw(params["requestId"].clone())],
-            "turn/completed" if main => {
+            "turn/completed" if is_main_thread => {
                 self.in_turn = false;
                 return vec![Effect::Ready(error(&params["turn"]["error"]))];
             }
-            "error" if main && params["willRetry"] == true => {
+            "error" if is_main_thread && params["willRetry"] == true => {
                 let text = ["message", "additionalDetails"].map(|key| params["error"][key].text()).join(" ");
                 return vec![Effect::note(&text), Effect::Busy(Activity::Throttled { until_ms: None })];
             }
-            "turn/started" if main => {
+            "turn/started" if is_main_thread => {
                 (self.in_turn, self.turn) = (true, params["turn"]["id"].clone());
                 None
             }
@@ -101,16 +110,21 @@ impl Server {
                 started(&params["item"]).inspect(|_| self.last_item.clone_from(&params["item"]))
             }
             "item/completed" => completed(&params["item"])
-                .filter(|said| said.role != "person" || said.text.starts_with(ANSWER_PREFIX)),
+                .filter(|entry| entry.role != "person" || entry.text.starts_with(ANSWER_PREFIX)),
             _ => return Vec::new(),
         };
-        let shown = said.map(|said| Effect::Show(if main { said } else { said.of_sub_agent() }));
+        let shown =
+            entry.map(|entry| Effect::Show(if is_main_thread { entry } else { entry.of_sub_agent() }));
         // A command in the background may end after its turn.
-        shown.into_iter().chain((main && self.in_turn).then_some(Effect::Busy(Activity::Working))).collect()
+        shown
+            .into_iter()
+            .chain((is_main_thread && self.in_turn).then_some(Effect::Busy(Activity::Working)))
+            .collect()
     }
 }
 
-/// The script in `/bin/bash -c SCRIPT`, the form in which Codex reports every command. None for any other form.
+/// Extracts the script from `/bin/bash -c SCRIPT`, the form in which Codex reports every command. Returns `None` for any other
+/// form.
 fn script(command: &str) -> Option<String> {
     let (shell, word) =
         command.strip_prefix("/usr").unwrap_or(command).strip_prefix("/bin/")?.split_once(' ')?;
@@ -139,12 +153,12 @@ impl Dialogue for Server {
         )]
     }
 
-    fn tell(&mut self, message: &str) -> Vec<Effect> {
+    fn send_message(&mut self, message: &str) -> Vec<Effect> {
         match message {
             "/compact" => vec![Effect::call("thread/compact/start", &json!({"threadId": self.thread}))],
             "/clear" | "/new" => {
                 self.thread = None;
-                vec![Effect::note("A new conversation begins."), self.open()]
+                vec![Effect::note("A new conversation begins."), self.open_thread()]
             }
             text => vec![Effect::call(
                 "turn/start",
@@ -158,11 +172,11 @@ impl Dialogue for Server {
         Vec::from_iter(self.in_turn.then(|| Effect::call("turn/interrupt", &params)))
     }
 
-    fn hear(&mut self, line: &Value) -> Vec<Effect> {
+    fn on_output(&mut self, line: &Value) -> Vec<Effect> {
         match (line["method"].as_str(), line.get("id")) {
-            (None, _) => self.response(line),
-            (Some(_), Some(_)) => vec![self.request(line)],
-            (Some(method), None) => self.notification(method, &line["params"]),
+            (None, _) => self.on_response(line),
+            (Some(_), Some(_)) => vec![self.on_request(line)],
+            (Some(method), None) => self.on_notification(method, &line["params"]),
         }
     }
 

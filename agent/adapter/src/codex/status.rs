@@ -1,4 +1,5 @@
-//! Reads from Codex's terminal log what its transcript lacks: open questions and retries.
+//! Finds out from the log of Codex's terminal what its transcript does not show: whether Codex waits for a person, and whether it
+//! waits to retry a request.
 
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
@@ -8,7 +9,7 @@ use crate::status::parse_ms;
 use crate::{Activity, Kind};
 
 pub(super) const LOG: &str = "run/codex-tui.log";
-/// These two write names of events and times, no content.
+/// The value for `RUST_LOG`. These two modules log the names and times of events, and no content.
 pub(super) const FILTER: &str = "codex_app_server::outgoing_message=trace,codex_core::responses_retry=warn";
 const EVENT_PREFIX: &str = "app-server event: ";
 pub(super) const START_DIALOG: &str =
@@ -28,7 +29,8 @@ pub(super) fn is_at_start_dialog(dir: &Path, log: &str, started_ms: u64) -> bool
         && !Kind::Codex.transcripts(dir).iter().any(is_written_since)
 }
 
-/// Unknown defers to the transcript, also if a later version words its log differently.
+/// Returns `Unknown` if the log shows neither a question nor a retry, or if a later version words its log differently. The caller
+/// then relies on the transcript.
 pub(super) fn activity(log: &str, now_ms: u64) -> Activity {
     let (mut events, mut retry) = (Vec::new(), None);
     for line in log.lines() {
@@ -38,21 +40,23 @@ pub(super) fn activity(log: &str, now_ms: u64) -> Activity {
             retry = retry_at(line).map(|until| (until, events.len()));
         }
     }
-    // A question is not logged itself. It shows as a change of status after the start of an item, and not at the edge
-    // of a turn.
-    let open = events.rsplit(|event| *event == "serverRequest/resolved").next().unwrap_or(&[]);
-    let is_edge =
-        |at: usize| open.get(at).is_some_and(|event| event.starts_with("turn/") || *event == "error");
-    if open
+    // Codex does not log a request for permission. The request shows as a change of status directly after the start of an item (a
+    // command or edit), unless the start or end of a turn follows.
+    let since_last_answer = events.rsplit(|event| *event == "serverRequest/resolved").next().unwrap_or(&[]);
+    let is_turn_boundary = |at: usize| {
+        since_last_answer.get(at).is_some_and(|event| event.starts_with("turn/") || *event == "error")
+    };
+    if since_last_answer
         .windows(2)
         .enumerate()
-        .any(|(at, pair)| pair == ["item/started", "thread/status/changed"] && !is_edge(at + 2))
+        .any(|(at, pair)| pair == ["item/started", "thread/status/changed"] && !is_turn_boundary(at + 2))
     {
         return Activity::Waiting { what: PERMISSION.into() };
     }
     let count = |from: usize, name| events[from..].iter().filter(|event| **event == name).count();
     match retry {
-        // The request for a title is a turn too, and ends with a new name.
+        // A retry is over when its turn has completed. Codex's request for a title also logs a completed turn, but with
+        // `thread/name/updated`, so those are not counted.
         Some((until, from))
             if until > now_ms && count(from, "turn/completed") <= count(from, "thread/name/updated") =>
         {
@@ -62,8 +66,8 @@ pub(super) fn activity(log: &str, now_ms: u64) -> Activity {
     }
 }
 
-fn word_after<'a>(line: &'a str, mark: &str) -> Option<&'a str> {
-    line.split_once(mark)?.1.split(' ').next()
+fn word_after<'a>(line: &'a str, prefix: &str) -> Option<&'a str> {
+    line.split_once(prefix)?.1.split(' ').next()
 }
 
 fn retry_at(line: &str) -> Option<u64> {

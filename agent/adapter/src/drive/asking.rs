@@ -1,64 +1,68 @@
-//! The questions of a task or a chat. Each is answered by a typed line or from the inbox, whichever comes first.
+//! Tracks a question that an agent program has asked in a task or chat. The user answers it by typing a line, or through the inbox
+//! (the cluster's list of all open questions), whichever comes first.
 
 use serde_json::Value;
 
 use crate::dialogue::{Part, PermissionAnswer, Question};
 use crate::questions::Receipt;
-use crate::questions::asker::{Asker, Posted};
+use crate::questions::asker::{Asker, PostedQuestion};
 
-/// A question with the answers to its first parts.
-pub(super) struct Asking {
+/// A question that may have several parts, with the answers to the parts so far.
+pub(super) struct PendingQuestion {
     pub(super) id: Value,
     pub(super) request: Value,
     pub(super) answers: Vec<String>,
     parts: Vec<Part>,
-    /// The posted question for the pending part.
-    posted: Option<Posted>,
+    /// The inbox's entry for the current part.
+    posted: Option<PostedQuestion>,
 }
 
-impl Asking {
-    pub(super) fn new(Question { id, request, parts }: Question) -> Asking {
-        Asking { id, request, answers: Vec::new(), parts, posted: None }
+impl PendingQuestion {
+    pub(super) fn new(Question { id, request, parts }: Question) -> PendingQuestion {
+        PendingQuestion { id, request, answers: Vec::new(), parts, posted: None }
     }
 
-    /// None when all are answered.
+    /// The first part without an answer, or `None` if all are answered.
     pub(super) fn part(&self) -> Option<&Part> {
         self.parts.get(self.answers.len())
     }
 
-    /// Puts the part that waits into the inbox. On a full disk the next call tries again.
+    /// Puts the current part into the inbox. If that fails, as on a full disk, the next call tries again.
     pub(super) fn post(&mut self, asker: &mut Asker) {
         if self.posted.is_none() {
-            self.posted = self.part().and_then(|part| asker.post(&part.asked, None).ok());
+            self.posted = self.part().and_then(|part| asker.post(&part.for_inbox, None).ok());
         }
     }
 
-    /// Takes the inbox's answer if it has arrived. Returns it as a line, with the reason for a denial.
-    pub(super) fn collect(&mut self) -> Option<(String, Option<String>)> {
-        let (answer, asked) = (self.posted.as_ref()?.answer()?, &self.part()?.asked);
-        let line = asked.as_typed(&answer);
-        let reason = Some(answer.text).filter(|text| !asked.has_options() && !text.trim().is_empty());
-        self.take(line.clone(), &Receipt::Taken);
+    /// Records the inbox's answer if it has arrived. Returns the answer as the line that a person would have typed, and the reason
+    /// if it is a denial with one.
+    pub(super) fn take_inbox_answer(&mut self) -> Option<(String, Option<String>)> {
+        let (answer, for_inbox) = (self.posted.as_ref()?.answer()?, &self.part()?.for_inbox);
+        let line = for_inbox.as_typed(&answer);
+        let reason = Some(answer.text).filter(|text| !for_inbox.has_options() && !text.trim().is_empty());
+        self.record_answer(line.clone(), &Receipt::Taken);
         Some((line, reason))
     }
 
-    /// Gives what the line stands for.
-    pub(super) fn typed(&mut self, line: &str) -> Option<String> {
+    /// Records a typed line as the answer to the current part. Returns the answer, with option numbers replaced by their labels.
+    pub(super) fn take_typed_answer(&mut self, line: &str) -> Option<String> {
         let part = self.part()?;
         let answer = part.resolve(line);
         let (choice, text) = match PermissionAnswer::of(std::slice::from_ref(&answer)) {
-            _ if part.asked.has_options() && part.asked.choices.contains(&answer) => (answer.as_str(), ""),
-            _ if part.asked.has_options() => ("", answer.as_str()),
+            _ if part.for_inbox.has_options() && part.for_inbox.choices.contains(&answer) => {
+                (answer.as_str(), "")
+            }
+            _ if part.for_inbox.has_options() => ("", answer.as_str()),
             PermissionAnswer::Once => ("allow", ""),
             PermissionAnswer::Always => ("always", ""),
             PermissionAnswer::No => ("deny", answer.as_str()),
         };
-        self.take(answer.clone(), &Receipt::Terminal { choice: choice.into(), text: text.into() });
+        self.record_answer(answer.clone(), &Receipt::Terminal { choice: choice.into(), text: text.into() });
         Some(answer)
     }
 
-    fn take(&mut self, answer: String, receipt: &Receipt) {
-        self.posted.take().into_iter().for_each(|posted| posted.settle(receipt));
+    fn record_answer(&mut self, answer: String, receipt: &Receipt) {
+        self.posted.take().into_iter().for_each(|posted| posted.finish(receipt));
         self.answers.push(answer);
     }
 }

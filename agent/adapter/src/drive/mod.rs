@@ -1,4 +1,9 @@
-//! Runs a task or a chat: readable text on stdout, messages and answers from stdin, the status in a file.
+//! Runs an agent program as a task or chat, that is, without its own screen. A task ends when its work is done; a chat waits for
+//! the next message.
+//!
+//! This process talks to the program through pipes, in the protocol that a [`Dialogue`] implements. It prints the conversation on
+//! stdout, reads messages and answers from stdin, and writes the status to a file. Questions also go to the inbox, the cluster's
+//! list of everything that waits for a person.
 
 mod asking;
 mod lines;
@@ -18,98 +23,102 @@ use serde_json::Value;
 use crate::Order;
 use crate::dialogue::{Dialogue, Effect, Part};
 use crate::questions::asker::Asker;
-use crate::{Activity, Mode, Start, Status, TranscriptEntry, files, said, status};
-use asking::Asking;
+use crate::{Activity, Mode, Start, Status, TranscriptEntry, files, readable, status};
+use asking::PendingQuestion;
 use lines::Lines;
 
 const TICK: Duration = Duration::from_millis(500);
 /// How long a program has to exit after its last turn.
-const GRACE: Duration = Duration::from_secs(30);
-/// Limit on queued messages; beyond it stdin is left unread.
-const WAITING_MAX: usize = 256 << 10;
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
+/// While the queued messages have this many bytes, stdin is not read.
+const QUEUED_BYTES_MAX: usize = 256 << 10;
 
-/// The person's side. It outlives a program that takes one message only.
+/// The user's input. It is kept across starts of a program that takes only one message.
 #[derive(Default)]
-pub(crate) struct Keyboard {
+pub(crate) struct UserInput {
     lines: Lines,
-    /// Typed during a turn. Never the answer to a question that is asked later.
-    pub(crate) waiting: VecDeque<String>,
+    /// Messages that arrived during a turn. They are never taken as the answer to a question that is asked later.
+    pub(crate) queued: VecDeque<String>,
 }
 
-impl Keyboard {
-    /// What is piped into a task is one text, not a turn for each line.
+impl UserInput {
+    /// Takes the next message. A task joins all queued lines into one message, because piped input is one text.
     pub(crate) fn next(&mut self, mode: Mode) -> Option<String> {
-        if mode == Mode::Task && !self.waiting.is_empty() {
-            return Some(Vec::from(std::mem::take(&mut self.waiting)).join("\n"));
+        if mode == Mode::Task && !self.queued.is_empty() {
+            return Some(Vec::from(std::mem::take(&mut self.queued)).join("\n"));
         }
-        self.waiting.pop_front()
+        self.queued.pop_front()
     }
 }
 
 struct Driver<'a> {
     start: &'a Start,
-    keyboard: &'a mut Keyboard,
+    user_input: &'a mut UserInput,
     dialogue: Box<dyn Dialogue>,
-    first: Option<String>,
+    /// The message to send as soon as the program is ready, before any input.
+    first_message: Option<String>,
+    /// Bytes that the program's stdin has not accepted yet.
     unsent: VecDeque<u8>,
-    /// The first one is shown.
-    questions: VecDeque<Asking>,
+    /// The unanswered questions. Only the first one is shown.
+    questions: VecDeque<PendingQuestion>,
     /// The channel to the inbox, if there is one.
     asker: Option<Asker>,
-    /// Apart from questions.
+    /// The current status. While a question is open, the status file says `Waiting` instead.
     status: Status,
+    /// The content of the status file.
     saved: Status,
+    /// The program can take the next message.
     ready: bool,
-    told: bool,
+    has_sent_message: bool,
     /// The running turn is being cancelled, which programs report as an error.
     cancelled: bool,
-    /// The program gets nothing more.
+    /// No more messages will be sent, so the program's stdin is closed once `unsent` is empty.
     closing: bool,
 }
 
-/// Gives the exit code. The program stays in our process group, so that signals reach it.
+/// Runs the program to its end, and returns the exit code. The program stays in this process group, so that signals reach it.
 pub(crate) fn drive(
     start: &Start,
     mut command: Command,
     dialogue: Box<dyn Dialogue>,
-    first: Option<String>,
-    keyboard: &mut Keyboard,
+    first_message: Option<String>,
+    user_input: &mut UserInput,
 ) -> io::Result<u8> {
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
     let saved = status::load(&start.dir);
     let mut driver = Driver {
         start,
-        keyboard,
+        user_input,
         dialogue,
-        first,
+        first_message,
         unsent: VecDeque::new(),
         questions: VecDeque::new(),
         asker: start.hook.as_ref().and_then(|_| Asker::open(&start.dir).ok()),
         status: Status { activity: Activity::Working, ..saved.clone() },
         saved,
         ready: false,
-        told: false,
+        has_sent_message: false,
         cancelled: false,
         closing: false,
     };
-    let ended = driver.serve(&mut child);
+    let ended = driver.run_event_loop(&mut child);
     child.kill().ok();
     let exit = child.wait()?;
     let code = if ended? { exit.code().unwrap_or_else(|| 128 + exit.signal().unwrap_or(0)) } else { 0 };
     let failed = |driver: &Driver| matches!(driver.status.activity, Activity::Failed { .. });
     if !failed(&driver) && (code != 0 || !driver.ready) {
-        driver.apply(vec![Effect::GiveUp(format!(
+        driver.apply(vec![Effect::Abort(format!(
             "The program ended early ({exit}). Its last output may say why."
         ))]);
     }
     driver.questions.clear();
-    driver.save();
+    driver.save_status();
     Ok(u8::try_from(code).unwrap_or(1).max(failed(&driver).into()))
 }
 
-/// Work continues even if the output has no reader.
+/// Prints a line with the values of secrets hidden. Errors are ignored, so that work continues if nobody reads the output.
 fn print(start: &Start, text: impl std::fmt::Display) {
-    // Shorter values would match everywhere.
+    // Shorter secrets are not hidden, because they would match ordinary text.
     let secrets =
         start.secrets.iter().filter_map(|name| std::env::var(name).ok()).filter(|value| value.len() >= 8);
     let text = secrets.fold(text.to_string(), |text, secret| text.replace(&secret, "[secret]"));
@@ -117,24 +126,26 @@ fn print(start: &Start, text: impl std::fmt::Display) {
 }
 
 impl Driver<'_> {
-    /// True if the program has ended by itself.
-    fn serve(&mut self, child: &mut Child) -> io::Result<bool> {
+    /// The event loop. Returns true if the program has exited by itself, and false if it must be killed.
+    fn run_event_loop(&mut self, child: &mut Child) -> io::Result<bool> {
         let stdout = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
         child.stdin.iter().try_for_each(|pipe| rustix::io::ioctl_fionbio(pipe, true))?;
-        let (stdin, mut heard) = (io::stdin(), Lines::default());
-        let (mut ticked, mut needed) = (Instant::now(), Instant::now());
-        self.with(|dialogue| dialogue.begin());
-        while needed.elapsed() < GRACE {
+        let (stdin, mut program_output) = (io::stdin(), Lines::default());
+        let (mut last_tick, mut last_active) = (Instant::now(), Instant::now());
+        self.step_dialogue(|dialogue| dialogue.begin());
+        while last_active.elapsed() < EXIT_TIMEOUT {
             self.advance();
-            self.save();
-            self.send(child);
-            // Checked before the pipe is read, so no output of the child is missed. Its children may keep the pipe open.
-            let gone = child.try_wait()?.is_some();
-            let room = self.part().is_some()
-                || self.keyboard.waiting.iter().map(|line| line.len() + 32).sum::<usize>() < WAITING_MAX;
-            let wanted = [
-                (!heard.ended).then(|| (stdout.as_fd(), PollFlags::IN)),
-                (!self.keyboard.lines.ended && room).then(|| (stdin.as_fd(), PollFlags::IN)),
+            self.save_status();
+            self.write_to_program(child);
+            // This is checked before the pipe is read, so that no output is missed. The end of the pipe is no sign of an exit,
+            // because the program's children may keep it open.
+            let has_exited = child.try_wait()?.is_some();
+            let has_capacity = self.part().is_some()
+                || self.user_input.queued.iter().map(|line| line.len() + 32).sum::<usize>()
+                    < QUEUED_BYTES_MAX;
+            let watched = [
+                (!program_output.ended).then(|| (stdout.as_fd(), PollFlags::IN)),
+                (!self.user_input.lines.ended && has_capacity).then(|| (stdin.as_fd(), PollFlags::IN)),
                 child
                     .stdin
                     .as_ref()
@@ -143,35 +154,35 @@ impl Driver<'_> {
                 self.asker.as_ref().and_then(Asker::wakeup).map(|wakeup| (wakeup, PollFlags::IN)),
             ];
             let mut polled: Vec<_> =
-                wanted.iter().flatten().map(|(fd, flags)| PollFd::new(fd, *flags)).collect();
-            let limit = if gone || heard.ended { TICK / 50 } else { TICK };
+                watched.iter().flatten().map(|(fd, flags)| PollFd::new(fd, *flags)).collect();
+            let limit = if has_exited || program_output.ended { TICK / 50 } else { TICK };
             match poll(&mut polled, Timespec::try_from(limit).ok().as_ref()) {
                 Err(Errno::INTR) => continue,
                 other => other?,
             };
             let mut events = polled.iter().map(|fd| !fd.revents().is_empty());
-            let [output, input, ..] = wanted.map(|fd| fd.is_some() && events.next() == Some(true));
+            let [output, input, ..] = watched.map(|fd| fd.is_some() && events.next() == Some(true));
             if input {
-                self.keyboard.lines.read(&stdin).into_iter().for_each(|line| self.typed(line));
+                self.user_input.lines.read(&stdin).into_iter().for_each(|line| self.on_input_line(line));
             }
-            let over = self.closing && self.ready;
+            let is_finished = self.closing && self.ready;
             if output {
-                heard.read(&stdout).iter().for_each(|line| self.hear(line));
-            } else if gone {
+                program_output.read(&stdout).iter().for_each(|line| self.on_output_line(line));
+            } else if has_exited {
                 return Ok(true);
             }
-            if !self.ready && ticked.elapsed() >= TICK {
-                self.with(|dialogue| dialogue.tick());
-                ticked = Instant::now();
+            if !self.ready && last_tick.elapsed() >= TICK {
+                self.step_dialogue(|dialogue| dialogue.tick());
+                last_tick = Instant::now();
             }
-            if !(over || gone || heard.ended) {
-                needed = Instant::now();
+            if !(is_finished || has_exited || program_output.ended) {
+                last_active = Instant::now();
             }
         }
         Ok(child.try_wait()?.is_some())
     }
 
-    fn send(&mut self, child: &mut Child) {
+    fn write_to_program(&mut self, child: &mut Child) {
         match child.stdin.as_ref().map(|pipe| rustix::io::write(pipe, self.unsent.as_slices().0)) {
             Some(Ok(length)) if length < self.unsent.len() => drop(self.unsent.drain(..length)),
             Some(Err(Errno::AGAIN | Errno::INTR)) => {}
@@ -182,9 +193,9 @@ impl Driver<'_> {
         }
     }
 
-    fn hear(&mut self, line: &str) {
+    fn on_output_line(&mut self, line: &str) {
         match serde_json::from_str::<Value>(line) {
-            Ok(line) => self.with(|dialogue| dialogue.hear(&line)),
+            Ok(line) => self.step_dialogue(|dialogue| dialogue.on_output(&line)),
             Err(_) => print(self.start, TranscriptEntry::note(line)),
         }
     }
@@ -195,8 +206,8 @@ impl Driver<'_> {
 
     fn show_part(&self) {
         let Some(part) = self.part() else { return };
-        print(self.start, &part.shown);
-        if self.keyboard.lines.ended && self.asker.is_some() {
+        print(self.start, &part.display_text);
+        if self.user_input.lines.ended && self.asker.is_some() {
             print(
                 self.start,
                 TranscriptEntry::note("The input has ended, so this waits in `stratavore inbox`."),
@@ -204,12 +215,12 @@ impl Driver<'_> {
         }
     }
 
-    fn obey(&mut self, order: serde_json::Result<Order>) {
-        match order {
-            Ok(Order::Say(message)) => self.keyboard.waiting.push_back(message),
-            Ok(Order::Cancel) if self.told && !self.ready => {
+    fn on_chat_command(&mut self, command: serde_json::Result<Order>) {
+        match command {
+            Ok(Order::Say(message)) => self.user_input.queued.push_back(message),
+            Ok(Order::Cancel) if self.has_sent_message && !self.ready => {
                 self.cancelled = true;
-                self.with(|dialogue| dialogue.interrupt());
+                self.step_dialogue(|dialogue| dialogue.interrupt());
             }
             Ok(Order::Cancel) => {}
             Err(_) => {
@@ -218,42 +229,44 @@ impl Driver<'_> {
         }
     }
 
-    fn typed(&mut self, line: String) {
-        if let Some(order) = Order::read(&line) {
-            return self.obey(order);
+    fn on_input_line(&mut self, line: String) {
+        if let Some(command) = Order::read(&line) {
+            return self.on_chat_command(command);
         }
-        let Some(answer) = self.questions.front_mut().and_then(|question| question.typed(&line)) else {
-            return self.keyboard.waiting.push_back(line);
+        let Some(answer) = self.questions.front_mut().and_then(|question| question.take_typed_answer(&line))
+        else {
+            return self.user_input.queued.push_back(line);
         };
         print(self.start, TranscriptEntry::new("person", &answer));
         self.show_part();
     }
 
     /// Collects the answers from the inbox, and posts pending questions.
-    fn exchange(&mut self) {
+    fn sync_with_inbox(&mut self) {
         let Some(asker) = &mut self.asker else { return };
         asker.clear_wakeup();
         for (at, question) in self.questions.iter_mut().enumerate() {
-            let what = question.part().map(|part| part.what.clone()).unwrap_or_default();
-            if let Some((answer, reason)) = question.collect() {
+            let what = question.part().map(|part| part.summary.clone()).unwrap_or_default();
+            if let Some((answer, reason)) = question.take_inbox_answer() {
                 print(self.start, TranscriptEntry::note(&format!("From the inbox, {what}")));
                 print(self.start, TranscriptEntry::new("person", &answer));
                 question
                     .part()
                     .filter(|_| at == 0)
                     .into_iter()
-                    .for_each(|part| print(self.start, &part.shown));
-                self.keyboard.waiting.extend(reason.filter(|_| !self.dialogue.takes_reasons()));
+                    .for_each(|part| print(self.start, &part.display_text));
+                self.user_input.queued.extend(reason.filter(|_| !self.dialogue.accepts_denial_reason()));
             }
             question.post(asker);
         }
     }
 
-    /// Does what needs no further input.
+    /// Delivers complete answers, and sends the next message if the program is ready for one.
     fn advance(&mut self) {
-        self.exchange();
-        let is_alone = self.keyboard.lines.ended && self.asker.is_none();
-        while let Some(at) = self.questions.iter().position(|question| is_alone || question.part().is_none())
+        self.sync_with_inbox();
+        let nobody_can_answer = self.user_input.lines.ended && self.asker.is_none();
+        while let Some(at) =
+            self.questions.iter().position(|question| nobody_can_answer || question.part().is_none())
         {
             let Some(mut question) = self.questions.remove(at) else { break };
             if question.part().is_some() {
@@ -263,7 +276,7 @@ impl Driver<'_> {
                 );
                 question.answers.clear();
             }
-            self.with(|dialogue| dialogue.answer(&question.request, &question.answers));
+            self.step_dialogue(|dialogue| dialogue.answer(&question.request, &question.answers));
             if at == 0 {
                 self.show_part();
             }
@@ -271,21 +284,23 @@ impl Driver<'_> {
         if !self.ready || self.closing || self.part().is_some() {
             return;
         }
-        if let Some(message) = self.first.take().or_else(|| self.keyboard.next(self.start.mode)) {
+        if let Some(message) = self.first_message.take().or_else(|| self.user_input.next(self.start.mode)) {
             print(self.start, TranscriptEntry::new("person", &message));
-            (self.ready, self.told, self.closing) = (false, true, self.dialogue.is_single());
+            (self.ready, self.has_sent_message, self.closing) =
+                (false, true, self.dialogue.takes_one_message());
             self.status.activity = Activity::Working;
-            self.with(|dialogue| dialogue.tell(&message));
-        } else if self.start.mode == Mode::Task && !self.told && self.keyboard.lines.ended {
-            self.apply(vec![Effect::GiveUp(
+            self.step_dialogue(|dialogue| dialogue.send_message(&message));
+        } else if self.start.mode == Mode::Task && !self.has_sent_message && self.user_input.lines.ended {
+            self.apply(vec![Effect::Abort(
                 "The task has no prompt. Give one as an argument or on stdin.".into(),
             )]);
         } else {
-            self.closing = self.keyboard.lines.ended || (self.start.mode == Mode::Task && self.told);
+            self.closing =
+                self.user_input.lines.ended || (self.start.mode == Mode::Task && self.has_sent_message);
         }
     }
 
-    fn with(&mut self, step: impl FnOnce(&mut dyn Dialogue) -> Vec<Effect>) {
+    fn step_dialogue(&mut self, step: impl FnOnce(&mut dyn Dialogue) -> Vec<Effect>) {
         let effects = step(self.dialogue.as_mut());
         self.apply(effects);
     }
@@ -295,8 +310,8 @@ impl Driver<'_> {
             let shown = self.questions.front().map(|question| question.id.clone());
             match effect {
                 Effect::Send(line) => self.unsent.extend(line.bytes().chain([b'\n'])),
-                Effect::Show(said) if said.text.is_empty() => {}
-                Effect::Show(said) => print(self.start, said),
+                Effect::Show(entry) if entry.text.is_empty() => {}
+                Effect::Show(entry) => print(self.start, entry),
                 Effect::Record(file, mut line) => {
                     line["timestamp"] = jiff::Timestamp::now().to_string().into();
                     if let Err(error) = files::append(&self.start.dir.join(file), &line) {
@@ -306,16 +321,16 @@ impl Driver<'_> {
                         );
                     }
                 }
-                Effect::Identify(id) => self.status.own_id = Some(id),
+                Effect::SetConversationId(id) => self.status.own_id = Some(id),
                 Effect::Busy(activity) => (self.ready, self.status.activity) = (false, activity),
-                Effect::Ask(question) => self.questions.push_back(Asking::new(question)),
+                Effect::Ask(question) => self.questions.push_back(PendingQuestion::new(question)),
                 Effect::Withdraw(id) => self.questions.retain(|question| question.id != id),
                 Effect::Ready(_) if std::mem::take(&mut self.cancelled) => {
                     (self.ready, self.status.activity) = (true, Activity::Idle);
                 }
                 Effect::Ready(None) => (self.ready, self.status.activity) = (true, Activity::Idle),
                 Effect::Ready(Some(error)) => self.fail(&error),
-                Effect::GiveUp(error) => {
+                Effect::Abort(error) => {
                     self.fail(&error);
                     self.closing = true;
                 }
@@ -327,15 +342,15 @@ impl Driver<'_> {
     }
 
     fn fail(&mut self, error: &str) {
-        print(self.start, format_args!("-- {}", said::cut(error, 2000)));
-        (self.ready, self.status.activity) = (true, Activity::Failed { error: said::one_line(error) });
+        print(self.start, format_args!("-- {}", readable::sanitize(error, 2000)));
+        (self.ready, self.status.activity) = (true, Activity::Failed { error: readable::one_line(error) });
     }
 
-    /// A full disk does not stop the work; the next round tries again.
-    fn save(&mut self) {
+    /// Writes the status file if the status has changed. After an error, such as a full disk, the next iteration tries again.
+    fn save_status(&mut self) {
         let mut status = self.status.clone();
         if let Some(part) = self.part() {
-            status.activity = Activity::Waiting { what: part.what.clone() };
+            status.activity = Activity::Waiting { what: part.summary.clone() };
         }
         if status != self.saved && status::save(&self.start.dir, &status).is_ok() {
             self.saved = status;

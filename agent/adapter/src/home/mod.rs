@@ -1,4 +1,6 @@
-//! The personal files that are copied to every host: instructions, settings, skills and the git name. Never a login.
+//! Collects a user's personal files for an agent program (instructions, settings, skills and the git identity), encodes them, and
+//! installs them on a host. They go into the session's private home: its own directory for the program's settings. Credentials
+//! (logins) are never copied.
 
 pub(crate) mod json;
 mod secret;
@@ -13,16 +15,16 @@ use serde::{Deserialize, Serialize};
 use crate::{Env, Error, Kind, Result, files, git};
 
 const BYTES_MAX: usize = 16 << 20;
-/// Links can make a small folder look endless.
+/// The limit on visited files and folders. Symlinks can make a small folder look endless.
 const VISITS_MAX: usize = 20_000;
-/// Then for each file a line `LENGTH x|- PATH` and its bytes.
+/// The first line of the encoding. For each file, a line `LENGTH x|- PATH` and the file's bytes follow; `x` marks an executable.
 const MAGIC: &[u8] = b"stratavore home 1\n";
-/// Maximum length of such a line, without the path.
-const HEAD_MAX: usize = 12;
+/// The maximum length of a file's header line, without the path.
+const HEADER_BYTES_MAX: usize = 12;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Home {
-    /// By their paths in the program's private home.
+    /// The files, by their paths in the private home.
     pub files: BTreeMap<String, HomeFile>,
     /// The items that are not copied, each with the reason. Not part of [`Home::to_bytes`].
     pub left_out: Vec<String>,
@@ -38,10 +40,11 @@ fn matches(pattern: &str, name: &str) -> bool {
     pattern.strip_prefix('*').map_or(pattern == name, |end| name.ends_with(end))
 }
 
-fn check(path: &str) -> Result<()> {
+/// Rejects a path that is not among the personal files of any agent program.
+fn check_path(path: &str) -> Result<()> {
     let root = path.split('/').next().unwrap_or(path);
     let personal =
-        Kind::ALL.iter().flat_map(|kind| kind.adapter().facts().personal).any(|it| matches(it, root));
+        Kind::ALL.iter().flat_map(|kind| kind.adapter().properties().personal).any(|it| matches(it, root));
     if files::is_safe(path) && (personal || path == git::IDENTITY) {
         return Ok(());
     }
@@ -52,28 +55,34 @@ fn check(path: &str) -> Result<()> {
 
 impl Home {
     pub fn collect(kind: Kind, env: Env, cwd: &Path) -> Result<Home> {
-        let mut packer =
-            Packer { home: Home::default(), room: BYTES_MAX - MAGIC.len(), visits: 0, above: Vec::new() };
+        let mut collector = Collector {
+            home: Home::default(),
+            bytes_left: BYTES_MAX - MAGIC.len(),
+            visits: 0,
+            ancestors: Vec::new(),
+        };
         let identity = git::identity(env, cwd);
         if !identity.is_empty() {
-            packer.add(git::IDENTITY, serde_json::json!(identity).to_string().into_bytes(), false).ok();
+            collector.add(git::IDENTITY, serde_json::json!(identity).to_string().into_bytes(), false).ok();
         }
-        let facts = kind.adapter().facts();
-        if let Some(home) = facts.usual_home(env).map(|home| cwd.join(home)) {
+        let properties = kind.adapter().properties();
+        if let Some(home) = properties.default_home(env).map(|home| cwd.join(home)) {
             let names = files::names(&home);
-            for name in facts.personal.iter().flat_map(|it| names.iter().filter(|name| matches(it, name))) {
-                packer.visit(&home.join(name), name);
+            for name in
+                properties.personal.iter().flat_map(|it| names.iter().filter(|name| matches(it, name)))
+            {
+                collector.visit(&home.join(name), name);
             }
         }
         // Codex also takes skills from the folder that several agents share.
         let shared = env("HOME").map(|home| Path::new(&home).join(".agents/skills"));
         if let Some(shared) = shared.filter(|path| kind == Kind::Codex && path.exists()) {
-            packer.visit(&shared, "skills");
+            collector.visit(&shared, "skills");
         }
-        Ok(packer.home)
+        Ok(collector.home)
     }
 
-    /// The same files give the same bytes.
+    /// Encodes the files. The same files always give the same bytes.
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut all = MAGIC.to_vec();
         for (path, HomeFile { executable, bytes }) in &self.files {
@@ -92,15 +101,15 @@ impl Home {
         let mut home = Home::default();
         while !rest.is_empty() {
             let (path, file) = next_file(&mut rest).ok_or_else(damaged)?;
-            check(path)?;
+            check_path(path)?;
             home.files.insert(path.to_owned(), file);
         }
         Ok(home)
     }
 
-    /// Replaces files of the same names and leaves all others.
+    /// Writes the files into `dir`. It replaces files of the same names and leaves all others.
     pub fn install(&self, dir: &Path) -> Result<()> {
-        self.files.keys().try_for_each(|path| check(path))?;
+        self.files.keys().try_for_each(|path| check_path(path))?;
         self.files.iter().try_for_each(|(path, file)| {
             files::write(dir, path, &file.bytes, if file.executable { 0o700 } else { 0o600 })
         })
@@ -108,25 +117,26 @@ impl Home {
 }
 
 fn next_file<'a>(rest: &mut &'a [u8]) -> Option<(&'a str, HomeFile)> {
-    let head = rest.split_off(..=rest.iter().position(|byte| *byte == b'\n')?)?;
-    let mut words = str::from_utf8(head).ok()?.trim_end_matches('\n').splitn(3, ' ');
+    let header = rest.split_off(..=rest.iter().position(|byte| *byte == b'\n')?)?;
+    let mut words = str::from_utf8(header).ok()?.trim_end_matches('\n').splitn(3, ' ');
     let bytes = rest.split_off(..words.next()?.parse().ok()?)?.to_vec();
     let executable = words.next()? == "x";
     Some((words.next()?, HomeFile { executable, bytes }))
 }
 
-struct Packer {
+struct Collector {
     home: Home,
-    room: usize,
+    /// How many more bytes fit into the encoding.
+    bytes_left: usize,
     visits: usize,
-    /// The real paths of the folders that are being walked.
-    above: Vec<PathBuf>,
+    /// The canonical paths of the folders that are being walked, to detect symlink loops.
+    ancestors: Vec<PathBuf>,
 }
 
-const TOO_MUCH: &str = "beyond 16 MiB or 20,000 files";
+const OVER_LIMIT: &str = "beyond 16 MiB or 20,000 files";
 const UNREADABLE: &str = "cannot be read";
 
-impl Packer {
+impl Collector {
     fn visit(&mut self, source: &Path, path: &str) {
         self.visits += 1;
         if let Err(why) = self.pack(source, path) {
@@ -135,29 +145,29 @@ impl Packer {
     }
 
     fn pack(&mut self, source: &Path, path: &str) -> Result<(), &'static str> {
-        let real = source.canonicalize().map_err(|_| UNREADABLE)?;
-        let about = real.metadata().map_err(|_| UNREADABLE)?;
+        let canonical = source.canonicalize().map_err(|_| UNREADABLE)?;
+        let metadata = canonical.metadata().map_err(|_| UNREADABLE)?;
         if !files::is_safe(path) {
             return Err("a control character in its name");
-        } else if secret::is_file(path) || secret::is_file(&real.to_string_lossy()) {
+        } else if secret::is_file(path) || secret::is_file(&canonical.to_string_lossy()) {
             return Err("may hold a login");
-        } else if self.above.iter().any(|folder| folder.starts_with(&real)) {
+        } else if self.ancestors.iter().any(|folder| folder.starts_with(&canonical)) {
             return Err("a link to a folder above it");
-        } else if self.visits > VISITS_MAX || about.len() > self.room as u64 {
-            return Err(TOO_MUCH);
-        } else if about.is_dir() {
-            real.read_dir().map_err(|_| UNREADABLE)?;
-            self.above.push(real.clone());
-            // `.system` has the skills that Codex brings itself.
+        } else if self.visits > VISITS_MAX || metadata.len() > self.bytes_left as u64 {
+            return Err(OVER_LIMIT);
+        } else if metadata.is_dir() {
+            canonical.read_dir().map_err(|_| UNREADABLE)?;
+            self.ancestors.push(canonical.clone());
+            // `.system` holds the skills that come with Codex.
             for name in
-                files::names(&real).iter().filter(|name| ![".git", ".system"].contains(&name.as_str()))
+                files::names(&canonical).iter().filter(|name| ![".git", ".system"].contains(&name.as_str()))
             {
-                self.visit(&real.join(name), &format!("{path}/{name}"));
+                self.visit(&canonical.join(name), &format!("{path}/{name}"));
             }
-            self.above.pop();
+            self.ancestors.pop();
             return Ok(());
         }
-        let mut bytes = files::read(&real).ok_or(UNREADABLE)?;
+        let mut bytes = files::read(&canonical).ok_or(UNREADABLE)?;
         let mut removed = Vec::new();
         if path == "settings.json" {
             bytes = json::without_logins(&bytes, &mut removed).ok_or("not a JSON object")?.into_bytes();
@@ -165,24 +175,25 @@ impl Packer {
             bytes = toml::without_logins(&decode(&bytes), &mut removed).ok_or("not TOML")?.into_bytes();
         }
         self.home.left_out.extend(removed.iter().map(|key| format!("{path}: {key} (may hold a login)")));
-        self.add(path, bytes, about.permissions().mode() & 0o100 != 0)
+        self.add(path, bytes, metadata.permissions().mode() & 0o100 != 0)
     }
 
     fn add(&mut self, path: &str, bytes: Vec<u8>, executable: bool) -> Result<(), &'static str> {
-        self.room = self.room.checked_sub(HEAD_MAX + path.len() + bytes.len()).ok_or(TOO_MUCH)?;
+        self.bytes_left =
+            self.bytes_left.checked_sub(HEADER_BYTES_MAX + path.len() + bytes.len()).ok_or(OVER_LIMIT)?;
         self.home.files.entry(path.to_owned()).or_insert(HomeFile { executable, bytes });
         Ok(())
     }
 }
 
-/// Text as editors save it.
+/// Decodes UTF-8 or UTF-16 text, and removes the byte order mark.
 fn decode(bytes: &[u8]) -> String {
-    let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         String::from_utf16_lossy(&rest.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>())
     };
     match bytes {
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
+        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
         [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8_lossy(rest).into_owned(),
     }
 }

@@ -1,24 +1,27 @@
-//! Detects values that look like a login. When in doubt, a value stays on the laptop and the user is notified.
+//! Detects file names, setting names and values that look like credentials, so that they are not copied from the user's machine to
+//! the cluster. The checks err towards leaving a value out; the user is told about each one.
 
-use crate::arguments::among;
+use crate::arguments::is_in_list;
 use crate::files;
 
+/// Whether the path has a name under which tools keep credentials.
 pub(super) fn is_file(path: &str) -> bool {
     let name = files::base_name(path);
     let names =
         ".credentials.json credentials.json .claude.json auth.json .env .netrc .npmrc .git-credentials .ssh
         .aws id_rsa id_ecdsa id_ed25519";
-    among(names, name) || (name.starts_with(".env.") && name != ".env.example")
+    is_in_list(names, name) || (name.starts_with(".env.") && name != ".env.example")
 }
 
+/// Whether the name of a setting or variable suggests a secret.
 pub(super) fn is_name(name: &str) -> bool {
     name.to_lowercase().split(|c: char| !c.is_ascii_alphabetic()).any(|word| {
         ["key", "token", "secret", "password"].iter().any(|end| word.ends_with(end))
-            || among("auth authorization bearer cookie credential credentials dsn headers keys pass passphrase passwd pat pwd", word)
+            || is_in_list("auth authorization bearer cookie credential credentials dsn headers keys pass passphrase passwd pat pwd", word)
     })
 }
 
-/// Has a key of a well-known form in it, or a URL with a password.
+/// Whether the text contains an API key of a well-known form, or a URL with a user name or password.
 pub(super) fn is_value(text: &str) -> bool {
     let known = |word: &str| {
         word.len() > 12
@@ -33,8 +36,8 @@ pub(super) fn is_value(text: &str) -> bool {
             .any(|rest| rest.split(['/', ' ']).next().is_some_and(|host| host.contains('@')))
 }
 
-/// A limit or a switch, whatever its name says.
+/// Whether the value is a boolean or a numeric limit, and so no secret even if its name suggests one.
 pub(super) fn is_harmless(name: &str, value: &str) -> bool {
-    among("true false 0 1", value)
+    is_in_list("true false 0 1", value)
         || (name.to_lowercase().contains("limit") && value.chars().all(|c| c.is_ascii_digit() || c == '_'))
 }

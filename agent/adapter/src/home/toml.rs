@@ -1,30 +1,33 @@
-//! Splits Codex's `config.toml` into statements: enough to omit some and keep the others as they were written.
+//! Reads Codex's `config.toml`, and removes credentials from it before it is copied to other machines. The file is only split into
+//! statements, which is enough to omit some and keep the others as they were written.
 
 use std::collections::BTreeSet;
 
 use super::{secret, string_length};
-use crate::arguments::among;
+use crate::arguments::is_in_list;
 
-/// These keys are specific to the laptop.
-const LOCAL: &str = "projects notify log_dir sqlite_home cli_auth_credentials_store mcp_oauth_credentials_store forced_login_method";
-/// These hold the name of a variable, not its value.
-const NAMING: [&str; 5] =
+/// These keys only make sense on the user's own machine.
+const MACHINE_SPECIFIC_KEYS: &str = "projects notify log_dir sqlite_home cli_auth_credentials_store mcp_oauth_credentials_store forced_login_method";
+/// These keys hold the name of an environment variable, not its value.
+const VARIABLE_NAME_KEYS: [&str; 5] =
     ["env_key_instructions", "env_key", "bearer_token_env_var", "env_http_headers", "env_vars"];
 
-/// A table's heading or a key with its value.
+/// A table's heading, or a key with its value.
 struct Statement {
-    /// With the table's.
+    /// The parts of the dotted key, beginning with those of the enclosing table.
     key: Vec<String>,
+    /// Empty for a heading.
     value: String,
     text: String,
 }
 
-/// Without comments, where old keys are often left.
+/// Splits the text into logical lines; an array or string may span several physical ones. Comments are dropped, because people
+/// often leave old API keys in them.
 fn lines(mut rest: &str) -> Option<Vec<String>> {
     let (mut all, mut line, mut depth) = (Vec::new(), String::new(), 0usize);
     while let Some(c) = rest.chars().next() {
         let length = match ["\"\"\"", "'''", "\"", "'"].into_iter().find(|quote| rest.starts_with(quote)) {
-            // A long string may end with quotes of its own.
+            // A multi-line string may end with extra quotes that belong to its content.
             Some(quote) => rest.len() - rest[string_length(rest, quote)?..].trim_start_matches(c).len(),
             None if c == '#' => rest.find('\n').unwrap_or(rest.len()),
             None => c.len_utf8(),
@@ -62,7 +65,7 @@ fn statements(text: &str) -> Option<Vec<Statement>> {
     Some(all)
 }
 
-/// The value of a key outside of all tables, if it needs no quotes in a shell.
+/// The value of a top-level key, if that value needs no quotes in a shell.
 pub(crate) fn word(text: &str, key: &str) -> Option<String> {
     let value =
         statements(text.trim_start_matches('\u{feff}'))?.into_iter().find(|it| it.key == [key])?.value;
@@ -70,7 +73,7 @@ pub(crate) fn word(text: &str, key: &str) -> Option<String> {
     word.chars().all(|c| c.is_alphanumeric() || "-_.:/".contains(c)).then(|| word.to_owned())
 }
 
-/// The contents of `[outer.inner]` as those of an inline table, without logins.
+/// The settings of `[outer.inner]` without credentials, formatted as the content of an inline table.
 pub(crate) fn table(text: &str, outer: &str, inner: &str) -> Option<String> {
     let all = statements(text.trim_start_matches('\u{feff}'))?;
     let pairs = all.iter().filter(|it| !it.value.is_empty() && !it.is_login()).filter_map(|it| {
@@ -87,13 +90,13 @@ impl Statement {
         let name = self.key.last().map_or("", String::as_str);
         if self.value.is_empty()
             || secret::is_harmless(name, &self.value)
-            || self.key.iter().any(|part| NAMING.contains(&part.as_str()))
+            || self.key.iter().any(|part| VARIABLE_NAME_KEYS.contains(&part.as_str()))
         {
             return false;
         }
-        // These have names within their values.
-        let nested = self.value.starts_with('{') || among("args url", name);
-        let inner = NAMING
+        // Inline tables, arguments and URLs can hold the name of a secret inside their value.
+        let nested = self.value.starts_with('{') || is_in_list("args url", name);
+        let inner = VARIABLE_NAME_KEYS
             .iter()
             .chain(&["requires_openai_auth"])
             .fold(self.value.clone(), |text, name| text.replace(name, ""));
@@ -103,18 +106,21 @@ impl Statement {
             || (nested && secret::is_name(&inner))
     }
 
-    /// The unit that is dropped with this statement: half a server definition would stop Codex from starting.
-    fn unit(&self) -> String {
+    /// The key that must be dropped if this statement is dropped. For an MCP server that is the whole server, because Codex does
+    /// not start with half a definition.
+    fn key_to_drop(&self) -> String {
         let server = self.key.get(..2).filter(|first| first[0] == "mcp_servers");
         server.unwrap_or(&self.key).join(".")
     }
 }
 
+/// Returns the configuration without credentials and machine-specific keys, and adds the keys with credentials to `removed`.
 pub(super) fn without_logins(text: &str, removed: &mut Vec<String>) -> Option<String> {
     let mut all = statements(text)?;
-    all.retain(|it| !it.key.first().is_some_and(|first| among(LOCAL, first)));
-    let logins: BTreeSet<_> = all.iter().filter(|it| it.is_login()).map(Statement::unit).collect();
-    let kept = all.into_iter().filter(|it| !logins.contains(&it.unit())).map(|it| it.text + "\n").collect();
+    all.retain(|it| !it.key.first().is_some_and(|first| is_in_list(MACHINE_SPECIFIC_KEYS, first)));
+    let logins: BTreeSet<_> = all.iter().filter(|it| it.is_login()).map(Statement::key_to_drop).collect();
+    let kept =
+        all.into_iter().filter(|it| !logins.contains(&it.key_to_drop())).map(|it| it.text + "\n").collect();
     removed.extend(logins);
     Some(kept)
 }

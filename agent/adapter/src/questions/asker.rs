@@ -1,4 +1,6 @@
-//! The asking side of a question: a hook, or the process that drives a task or a chat.
+//! The asking side of a question for the inbox, the cluster's list of everything that waits for a person. The asker is a hook of
+//! the agent program, or the process that runs a task or chat. It writes the question to a file in the program's home directory,
+//! `dir`, and the host's agent writes the answer to another file there.
 
 use std::fs::File;
 use std::io::Write;
@@ -9,7 +11,7 @@ use std::path::{Path, PathBuf};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{FlockOperation, flock};
 
-use super::{Answer, Call, FOLDER, Question, Receipt, load, path, save, wakeup};
+use super::{Answer, FOLDER, Question, Receipt, ToolCall, load, path, save, wakeup};
 use crate::{Error, Result, files};
 
 /// A wakeup may be lost, so a waiting process checks the files this often.
@@ -17,17 +19,19 @@ const POLL_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 500_000_000 };
 
 pub(crate) struct Asker {
     dir: PathBuf,
-    /// Random. It begins the keys of its questions, and names its wakeup socket.
+    /// A random name. It is the prefix of the keys of this asker's questions, and the name of its wakeup socket.
     name: String,
     wakeup: Option<UnixDatagram>,
+    /// The number of questions posted so far.
     posted: u32,
 }
 
-/// A pending question. Dropping it without a receipt withdraws the question.
+/// A question that waits for its answer. Dropping it without a call of `finish` withdraws the question.
 #[derive(Debug)]
-pub(crate) struct Posted {
+pub(crate) struct PostedQuestion {
     dir: PathBuf,
     key: String,
+    /// The agent sees from this lock that the asker still waits.
     lock: Option<File>,
 }
 
@@ -40,7 +44,7 @@ impl Asker {
         Ok(Asker { dir: dir.into(), wakeup: wakeup::listen(&name), name, posted: 0 })
     }
 
-    /// Readable when an answer may have come.
+    /// A socket that becomes readable when an answer may have arrived.
     pub(crate) fn wakeup(&self) -> Option<BorrowedFd<'_>> {
         self.wakeup.as_ref().map(AsFd::as_fd)
     }
@@ -56,7 +60,8 @@ impl Asker {
         self.wakeup.iter().for_each(|wakeup| drop(wakeup.recv(&mut [0])));
     }
 
-    pub(crate) fn post(&mut self, question: &Question, call: Option<&Call>) -> Result<Posted> {
+    /// Writes the question and wakes the agent. `call` is given if Claude Code shows its own dialog for the same question.
+    pub(crate) fn post(&mut self, question: &Question, call: Option<&ToolCall>) -> Result<PostedQuestion> {
         self.posted += 1;
         let key = format!("{}-{}", self.name, self.posted);
         files::make_folder(&self.dir.join(FOLDER))?;
@@ -65,30 +70,31 @@ impl Asker {
             flock(&file, FlockOperation::LockExclusive)?;
             file.write_all(&serde_json::to_vec(&call)?).map(|()| file)
         });
-        let lock = locked.map_err(files::failed("write", &lock_path))?;
+        let lock = locked.map_err(files::io_error("write", &lock_path))?;
         save(&self.dir, &key, "json", question)?;
         wakeup::wake_agent(&self.dir);
-        Ok(Posted { dir: self.dir.clone(), key, lock: Some(lock) })
+        Ok(PostedQuestion { dir: self.dir.clone(), key, lock: Some(lock) })
     }
 }
 
-impl Posted {
+impl PostedQuestion {
     pub(crate) fn answer(&self) -> Option<Answer> {
         load(&self.dir, &self.key, "answer")
     }
 
-    /// The agent has seen it end in another way.
-    pub(crate) fn is_over(&self) -> bool {
+    /// Whether the agent has removed the question, because it has ended in another way.
+    pub(crate) fn is_removed(&self) -> bool {
         !path(&self.dir, &self.key, "json").exists()
     }
 
-    /// A full disk makes it look withdrawn, and the work goes on.
-    pub(crate) fn settle(self, receipt: &Receipt) {
+    /// Writes the receipt, which tells the agent how the question has ended. If that fails, as on a full disk, the question counts
+    /// as withdrawn and the program continues.
+    pub(crate) fn finish(self, receipt: &Receipt) {
         save(&self.dir, &self.key, "receipt", receipt).ok();
     }
 }
 
-impl Drop for Posted {
+impl Drop for PostedQuestion {
     fn drop(&mut self) {
         self.lock = None;
         wakeup::wake_agent(&self.dir);

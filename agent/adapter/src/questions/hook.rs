@@ -1,5 +1,8 @@
-//! The `PermissionRequest` hook of Claude Code and Codex, for runs that we do not drive: a process that reads the request, waits for the
-//! inbox and prints its answer. If it exits without one, the program asks in its own way.
+//! The hook that Claude Code and Codex run when they have a question, unless Stratavore talks to them through pipes. The hook is a
+//! process that reads the request on stdin and posts it to the inbox, the cluster's list of everything that waits for a person. It
+//! then waits for the answer and prints it. If it prints nothing, the program asks in its own way.
+//!
+//! This file handles the event `PermissionRequest`. Codex's other events are handled in `codex/questions.rs`.
 
 use std::ffi::OsString;
 use std::io::{self, Read, Write};
@@ -7,19 +10,19 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use super::asker::{Asker, Posted};
+use super::asker::{Asker, PostedQuestion};
 use super::{Answer, Question, Receipt};
 use crate::dialogue::PermissionAnswer;
-use crate::said::Loose;
+use crate::readable::LenientJson;
 use crate::{Kind, Mode, Start, claude, codex};
 
-/// First argument of the program in [`Start::hook`].
+/// The first argument with which the executable in [`Start::hook`] runs as this hook.
 pub const HOOK: &str = "session-question";
 /// Thirty days.
 const TIMEOUT_SECONDS: u64 = 2_592_000;
 const REQUEST_BYTES_MAX: u64 = 64 << 20;
 
-/// The hook as both programs have it in their settings.
+/// The definition of the hook for the settings of Claude Code and Codex, which use the same format.
 pub(crate) fn handler(start: &Start) -> Option<Value> {
     let quoted = |path: &Path| format!("'{}'", path.to_string_lossy().replace('\'', r"'\''"));
     let (program, dir) = (quoted(start.hook.as_ref()?), quoted(&start.dir));
@@ -29,7 +32,7 @@ pub(crate) fn handler(start: &Start) -> Option<Value> {
     Some(json!({"type": "command", "command": command, "timeout": TIMEOUT_SECONDS}))
 }
 
-/// `arguments` are those after [`HOOK`].
+/// The entry point of the hook. `arguments` are those that follow [`HOOK`].
 pub fn hook(arguments: &[OsString]) {
     // A session that an older version started passes no agent program, and has no hook that needs it.
     let [kind, mode, dir, agent_program @ ..] = arguments else { return };
@@ -49,11 +52,12 @@ pub fn hook(arguments: &[OsString]) {
     }
 }
 
-/// `has_dialog`: a person may answer at the terminal meanwhile.
+/// Asks the inbox, and returns the decision for the program. `has_dialog` is true if the program shows its own dialog while the
+/// hook waits.
 fn decide(request: &Value, is_claude: bool, has_dialog: bool, dir: &Path) -> Option<Value> {
     let (tool, input, rules) =
         (request["tool_name"].text(), &request["tool_input"], &request["permission_suggestions"]);
-    let call = has_dialog.then(|| claude::receipt::call(request));
+    let call = has_dialog.then(|| claude::receipt::tool_call(request));
     let hidden = call.as_ref().is_none_or(|call| call.of_sub_agent);
     let parts = if is_claude {
         claude::asks::parts(tool, input, rules)
@@ -65,14 +69,14 @@ fn decide(request: &Value, is_claude: bool, has_dialog: bool, dir: &Path) -> Opt
         let part = Question { hidden, ..part };
         let posted = asker.post(&part, call.as_ref()).ok()?;
         answers.push(part.as_typed(&wait(&asker, &posted)?));
-        posted.settle(&Receipt::Taken);
+        posted.finish(&Receipt::Taken);
     }
     if answers.is_empty() {
         return None;
     }
-    // Codex refuses a decision with any further field.
-    let is_plain = !is_claude && PermissionAnswer::of(&answers) != PermissionAnswer::No;
-    Some(if is_plain {
+    // Codex rejects an `allow` decision that has any other field.
+    let is_allowed_in_codex = !is_claude && PermissionAnswer::of(&answers) != PermissionAnswer::No;
+    Some(if is_allowed_in_codex {
         json!({"behavior": "allow"})
     } else {
         claude::asks::decision(tool, input, rules, &answers)
@@ -80,12 +84,12 @@ fn decide(request: &Value, is_claude: bool, has_dialog: bool, dir: &Path) -> Opt
 }
 
 /// Waits for the answer from the inbox. Returns `None` if the question has ended in another way.
-pub(crate) fn wait(asker: &Asker, posted: &Posted) -> Option<Answer> {
+pub(crate) fn wait(asker: &Asker, posted: &PostedQuestion) -> Option<Answer> {
     loop {
         asker.clear_wakeup();
         if let Some(answer) = posted.answer() {
             return Some(answer);
-        } else if posted.is_over() {
+        } else if posted.is_removed() {
             return None;
         }
         asker.wait_for_wakeup();

@@ -1,14 +1,15 @@
-//! A program's question, in the inbox's format.
+//! A question of an agent program, in the format of the inbox: the cluster's list of everything that waits for a person.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::Answer;
-use crate::said::{self, Loose};
+use crate::readable::{self, LenientJson};
 
-/// Limit for the text, and for the input: both together fit in one frame to a node.
+/// The size limit for the text, and separately for the input. Both together fit into one network frame to a node.
 const BYTES_MAX: usize = 400 << 10;
-/// Policies match on the first of these keys that an input has.
+/// The subject of a tool call is the first of these keys that its input has. The inbox's policies (rules that answer automatically)
+/// match on the subject.
 const SUBJECTS: [&str; 9] =
     ["command", "file_path", "filePath", "filepath", "notebook_path", "path", "url", "query", "pattern"];
 const OPTIONS: &str = "options";
@@ -17,24 +18,24 @@ pub(super) const AT_TERMINAL: &str = "terminal";
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Question {
-    /// `tool`, `options`, `plan`, or `terminal` for one that can only be answered there.
+    /// `tool` (a permission), `options`, `plan`, or `terminal` for a question that can only be answered in the program's terminal.
     pub kind: String,
     pub tool: String,
     pub text: String,
-    /// The command, path or URL.
+    /// The command, path or URL that the tool would act on.
     pub subject: String,
     pub choices: Vec<String>,
-    /// The program's own screen does not show it.
+    /// The program's own screen does not show the question.
     pub hidden: bool,
-    /// JSON; empty if it is too long.
+    /// The tool's input as JSON, or empty if it is too long.
     pub input: String,
 }
 
 impl Question {
-    /// Every program's shell is called Bash here, so that one policy serves all.
+    /// A request to allow a tool call. Callers name every program's shell tool `Bash`, so that one policy covers all programs.
     pub(crate) fn permission(tool: &str, input: &Value, offers_always: bool) -> Question {
         let subject = SUBJECTS.into_iter().find(|key| input[key].is_string());
-        // What the model says about its command is no part of what is allowed.
+        // The model's description of a command is left out, because the user allows the command and not its description.
         let is_shown = |(key, value): &(&String, &Value)| {
             Some(key.as_str()) != subject
                 && !value.is_null()
@@ -52,7 +53,7 @@ impl Question {
         let text = subject.iter().cloned().chain(fields).collect::<Vec<_>>().join("\n");
         let choices = ["allow", "deny"].into_iter().chain(offers_always.then_some("always"));
         Question {
-            subject: cut(subject.unwrap_or_default()),
+            subject: truncate(subject.unwrap_or_default()),
             ..Question::new("tool", tool, text, choices, input)
         }
     }
@@ -61,7 +62,7 @@ impl Question {
         Question::new("plan", tool, input["plan"].text().into(), ["allow", "deny"], input)
     }
 
-    /// From `{question, options: [{label, description}]}`.
+    /// Builds a multiple-choice question from JSON of the form `{question, options: [{label, description}]}`.
     pub(crate) fn options(input: &Value) -> Question {
         let mut text = input["question"].text().to_owned();
         for option in input["options"].list() {
@@ -79,7 +80,7 @@ impl Question {
 
     /// A question that the inbox shows but cannot answer.
     pub(crate) fn at_terminal(text: &str) -> Question {
-        let text = cut(format!("{text}\nThe program takes this answer only in its own terminal."));
+        let text = truncate(format!("{text}\nThe program takes this answer only in its own terminal."));
         Question { kind: AT_TERMINAL.into(), text, ..Question::default() }
     }
 
@@ -92,8 +93,8 @@ impl Question {
     ) -> Question {
         Question {
             kind: kind.into(),
-            tool: said::one_line(tool),
-            text: cut(text),
+            tool: readable::one_line(tool),
+            text: truncate(text),
             choices: choices.into_iter().map(str::to_owned).collect(),
             input: Some(input.to_string()).filter(|json| json.len() <= BYTES_MAX).unwrap_or_default(),
             ..Question::default()
@@ -104,7 +105,8 @@ impl Question {
         self.kind == OPTIONS
     }
 
-    /// An answer as the line that a person would have typed for it. No text can turn a denial into a yes.
+    /// Converts an answer to the line that a person would have typed in a chat. The reason for a denial gets the prefix `no:`, so
+    /// that it can never be read as a yes.
     pub(crate) fn as_typed(&self, answer: &Answer) -> String {
         match answer.choice.and_then(|at| self.choices.get(at)) {
             Some(choice) if self.has_options() || choice != "deny" => choice.clone(),
@@ -114,16 +116,16 @@ impl Question {
         }
     }
 
-    /// What a session waits for, in one line.
-    pub(super) fn what(&self) -> String {
-        said::one_line(&match self.has_options() {
+    /// A one-line summary for the session's status.
+    pub(super) fn summary(&self) -> String {
+        readable::one_line(&match self.has_options() {
             true => format!("an answer to: {}", self.text),
             false => format!("permission for {}: {}", self.tool, self.text),
         })
     }
 }
 
-fn cut(mut text: String) -> String {
+fn truncate(mut text: String) -> String {
     let (length, kept) = (text.len(), text.floor_char_boundary(BYTES_MAX));
     if kept < length {
         text.truncate(kept);

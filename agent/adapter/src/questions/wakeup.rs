@@ -1,10 +1,11 @@
-//! Wakes another process on this host. Any process can send the datagram, and it may be lost, so it only ever means "check the files".
+//! Wakes another process on this host when a question or its answer has been written to a file. Any process can send the datagram,
+//! and it may be lost, so it only ever means "check the files".
 
 use std::io;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
 
-/// The socket that wakes the agent for a program's private home. It does not block.
+/// Binds the non-blocking socket on which the host's agent is woken for the program whose home directory is `dir`.
 pub fn of_agent(dir: &Path) -> Option<UnixDatagram> {
     listen(&name_of(dir))
 }
@@ -30,7 +31,7 @@ pub(super) fn wake(name: &str) {
     UnixDatagram::unbound().and_then(send).ok();
 }
 
-/// Not a path: an isolated runner and the agent share no directory for sockets.
+/// The address is abstract, because a runner under another Unix account shares no directory for sockets with the agent.
 #[cfg(target_os = "linux")]
 fn address(name: &str) -> io::Result<SocketAddr> {
     use std::os::linux::net::SocketAddrExt;

@@ -1,4 +1,5 @@
-//! Tests of the data that is sent from a laptop and returned to it.
+//! Tests of the settings and conversations that are copied between a user's own machine and the cluster. The word HIDDEN marks text
+//! that must not be copied.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -13,7 +14,7 @@ fn env(home: &Path) -> impl Fn(&str) -> Option<String> {
 }
 
 #[test]
-fn a_home_follows_links_and_leaves_logins_behind() {
+fn collecting_settings_follows_symlinks_and_omits_credentials() {
     let root = tempfile::tempdir().unwrap();
     let root = root.path();
     let settings = "\u{feff}{ // HIDDEN\r\n\"apiKeyHelper\": \"HIDDEN\", \"env\": {\"GH_TOKEN\": \"HIDDEN\",
@@ -44,18 +45,18 @@ fn a_home_follows_links_and_leaves_logins_behind() {
 }
 
 #[test]
-fn the_configuration_of_codex_loses_its_keys_only() {
+fn only_credentials_and_local_keys_are_removed_from_the_codex_configuration() {
     let root = tempfile::tempdir().unwrap();
     let kept = "text = \"\"\"\n[a] # \"b\"\"\"\"\nmodel_auto_compact_token_limit = 9_000\n[model_providers.a]\nenv_key = 'A_KEY'\n";
-    let gone = "experimental_bearer_token = 'x' # y\n[mcp_servers.b]\nargs = [\n'--api-key', 'x',\n]\n\
+    let removed = "experimental_bearer_token = 'x' # y\n[mcp_servers.b]\nargs = [\n'--api-key', 'x',\n]\n\
         [mcp_servers.c]\ncommand = 'c'\n[mcp_servers.c.env]\nTOKEN = 'x'\n[projects.\"/a.b\"]\ntrust_level = 'trusted'";
-    write(root.path(), ".codex/config.toml", format!("{kept}{gone}"));
+    write(root.path(), ".codex/config.toml", format!("{kept}{removed}"));
     let home = Home::collect(Kind::Codex, &env(root.path()), root.path()).unwrap();
     assert_eq!((str::from_utf8(&home.files["config.toml"].bytes), home.left_out.len()), (Ok(kept), 3));
 }
 
 #[test]
-fn nothing_is_installed_outside_of_its_place() {
+fn installing_rejects_paths_outside_the_target_directory() {
     let root = tempfile::tempdir().unwrap();
     let (root, dir) = (root.path(), root.path().join("dir"));
     fs::create_dir(&dir).unwrap();
@@ -76,7 +77,7 @@ fn nothing_is_installed_outside_of_its_place() {
 }
 
 #[test]
-fn a_conversation_is_found_and_no_local_line_is_lost() {
+fn a_conversation_is_found_and_installing_it_keeps_diverged_local_lines() {
     let root = tempfile::tempdir().unwrap();
     let (root, file) = (root.path(), ".claude/projects/x/ab1.jsonl");
     let line = |id| format!("{{\"type\":\"user\",\"sessionId\":\"{id}\"}}\n");
@@ -88,13 +89,13 @@ fn a_conversation_is_found_and_no_local_line_is_lost() {
     let mut found = find(Some("ab")).unwrap();
     assert_eq!((found.files.len(), &find(Some(file)).unwrap()), (2, &found));
 
-    let (local, farm) = (line("ab1") + "1\n", line("ab1") + "2\n");
+    let (local, from_cluster) = (line("ab1") + "1\n", line("ab1") + "2\n");
     write(root, file, &local);
     assert_eq!(found.install(&env(root), root).unwrap(), "claude --resume ab1");
-    found.files[0].1 = farm.clone().into();
+    found.files[0].1 = from_cluster.clone().into();
     assert!(found.install(&env(root), root).unwrap().contains("ab1.jsonl.local-1"));
     assert_eq!(
         ["", ".local-1"].map(|end| fs::read_to_string(root.join(format!("{file}{end}"))).unwrap()),
-        [farm, local]
+        [from_cluster, local]
     );
 }

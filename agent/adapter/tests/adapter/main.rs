@@ -39,7 +39,7 @@ fn commands_are_recognised() {
 }
 
 #[test]
-fn the_mode_follows_the_command() {
+fn the_mode_is_derived_from_the_command_line() {
     for (line, chat, tty, mode) in [
         ("claude hi", false, true, Mode::Terminal),
         ("claude -p", false, true, Mode::Task),

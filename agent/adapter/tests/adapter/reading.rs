@@ -1,14 +1,14 @@
-//! Tests of the data that the host's agent reads.
+//! Tests of what the host's agent reads from an agent program's home directory: transcripts, status and the files for checkpoints.
 
 use std::path::PathBuf;
 
 use serde_json::json;
-use stratavore_adapter::{Kind, Reader, Status, forget_state};
+use stratavore_adapter::{Kind, Reader, Status, remove_run_state};
 
 use crate::write;
 
 #[test]
-fn answers_count_once_in_any_order_of_files() {
+fn each_response_is_counted_once_in_any_order_of_files() {
     let mut reader = Reader::new(Kind::Claude);
     for number in (0..300).rev() {
         for (block, output) in [("thinking", 1), ("text", 5), ("text", 5)] {
@@ -27,7 +27,7 @@ fn answers_count_once_in_any_order_of_files() {
 }
 
 #[test]
-fn strange_lines_say_nothing_and_long_results_are_cut() {
+fn malformed_lines_are_ignored_and_long_results_are_truncated() {
     let lines: [&[u8]; 6] = [
         b"",
         b"\xff",
@@ -44,7 +44,7 @@ fn strange_lines_say_nothing_and_long_results_are_cut() {
 }
 
 #[test]
-fn logins_memory_and_state_do_not_travel() {
+fn credentials_memory_and_run_state_are_neither_transcripts_nor_checkpoint_files() {
     let root = tempfile::tempdir().unwrap();
     let dir = root.path();
     for path in
@@ -53,14 +53,14 @@ fn logins_memory_and_state_do_not_travel() {
         write(dir, path, "");
     }
     std::os::unix::fs::symlink(dir.join(".credentials.json"), dir.join("projects/a/e.jsonl")).unwrap();
-    // Left by an earlier process with this pid.
+    // An earlier process with the same pid has left this state file.
     write(
         dir,
         "sessions/1.json",
         json!({"pid": std::process::id(), "procStart": "0", "status": "busy"}).to_string(),
     );
     assert_eq!(Kind::Claude.status(dir), Status::default());
-    forget_state(dir);
+    remove_run_state(dir);
     assert!(!dir.join("sessions/1.json").exists());
     assert_eq!(Kind::Claude.transcripts(dir), ["projects/a/c.jsonl"]);
     assert_eq!(Kind::Claude.agent_files(dir), [PathBuf::from("plans/d.md")]);

@@ -1,4 +1,4 @@
-//! Claude Code.
+//! Tests of the adapter with the real Claude Code. Messages such as `run: ls ;; say: Done` tell the model stub how to respond.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use stratavore_adapter::{Activity, Conversation, Home, Kind, MEMORY, Mode};
 use crate::host::{FORK, Host, KEY, SESSION};
 
 #[test]
-fn a_task_goes_on_in_the_same_file_on_other_hosts() {
+fn a_task_resumes_in_the_same_transcript_on_other_hosts() {
     let script = "say: Looking. ;; run: echo one | tee file ;; say: It is there. All is well.";
     let mut host = Host::new(Mode::Task, &["claude", "-p", script, "--allowedTools", "Bash", "Edit"]);
     host.start.model = Some("claude-sonnet-4-6[1m]".into());
@@ -26,7 +26,7 @@ fn a_task_goes_on_in_the_same_file_on_other_hosts() {
     }
     assert_eq!((host.transcripts(), host.summary().turns), (files, 1 + moves));
     assert_eq!(host.last_request().body.matches(script).count(), 1);
-    host.has_said("person", script).has_said("result", "one").counts_as_the_stub();
+    host.has_said("person", script).has_said("result", "one").has_same_token_counts_as_stub();
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn typed_lines_are_messages_and_answers() {
 #[test]
 fn sub_agents_compact_and_clear_are_followed() {
     let mut host = Host::new(Mode::Task, &["claude", "-p", "agent: wait: 1"]);
-    host.run().exits(0).has_said("note", "Sub-agent: Done.").counts_as_the_stub();
+    host.run().exits(0).has_said("note", "Sub-agent: Done.").has_same_token_counts_as_stub();
     assert!(
         Kind::Claude
             .agent_files(&host.start.dir)
@@ -72,7 +72,7 @@ fn sub_agents_compact_and_clear_are_followed() {
     assert_eq!(Kind::Claude.status(&host.start.dir).own_id, cleared);
 
     let mut host = host.moved(Mode::Task, Some("afresh"));
-    host.run().exits(0).counts_as_the_stub();
+    host.run().exits(0).has_same_token_counts_as_stub();
     assert_eq!(
         (host.summary().own_id, host.summary().turns, host.transcripts().len()),
         (cleared, turns + 1, 3)
@@ -81,7 +81,7 @@ fn sub_agents_compact_and_clear_are_followed() {
 }
 
 #[test]
-fn a_terminal_tells_what_it_does() {
+fn the_activity_of_a_terminal_is_detected() {
     let mut host = Host::new(Mode::Terminal, &["claude", "--permission-mode", "manual", "run: touch a"]);
     host.run()
         .waits_for("permission for Bash: touch a")
@@ -110,13 +110,13 @@ fn an_empty_session_starts_again() {
 }
 
 #[test]
-fn the_person_is_at_home_and_keeps_their_own_arguments() {
+fn the_users_settings_and_arguments_apply_on_the_host() {
     let settings = r#"--settings={"env": {"B": "b"}}"#;
     let mut host = Host::new(
         Mode::Task,
         &["claude", settings, "--output-format", "json", "-p", "run: touch a ;; run: ./show"],
     );
-    let laptop = host.neighbour();
+    let laptop = host.another_host();
     laptop.write("home/.claude/CLAUDE.md", "Rhyme always.");
     laptop
         .write("home/.claude/skills/knit/SKILL.md", "---\nname: knit\ndescription: Knits socks.\n---\nKnit.");
@@ -155,7 +155,7 @@ fn without_a_key_the_login_of_the_host_is_used() {
 #[test]
 fn a_conversation_with_a_torn_line_goes_to_the_farm_and_back() {
     let mut host = Host::new(Mode::Task, &["claude", "-p"]);
-    let laptop = host.neighbour();
+    let laptop = host.another_host();
     laptop
         .shell("claude -p 'on the laptop'; printf '{\"type\":\"us' >> $(echo ~/.claude/projects/*/*.jsonl)");
     let mut found = Conversation::find(None, &laptop.variables(), &laptop.start.tree).unwrap();

@@ -1,4 +1,5 @@
-//! Codex. Its own sandbox is off: not every machine that runs tests lets it make one.
+//! Tests of the adapter with the real Codex. Messages such as `run: ls ;; say: Done` tell the model stub how to respond. Codex's
+//! own sandbox is off, because not every machine that runs tests allows it.
 
 use std::fs;
 
@@ -6,7 +7,7 @@ use stratavore_adapter::{Activity, Conversation, Home, Kind, Mode};
 
 use crate::host::{Host, KEY};
 
-const FREE: &str = "--sandbox=danger-full-access";
+const NO_SANDBOX: &str = "--sandbox=danger-full-access";
 
 fn resume_at(laptop: &Host, conversation: &Conversation) {
     let resume = conversation.install(&laptop.variables(), &laptop.start.tree).unwrap();
@@ -14,18 +15,23 @@ fn resume_at(laptop: &Host, conversation: &Conversation) {
 }
 
 #[test]
-fn a_task_goes_on_in_the_same_file_on_another_host() {
+fn a_task_resumes_in_the_same_transcript_on_another_host() {
     let script = "run: echo one ;; say: All is well.";
-    let mut host = Host::new(Mode::Task, &["codex", "-a", "never", "exec", FREE, script]);
+    let mut host = Host::new(Mode::Task, &["codex", "-a", "never", "exec", NO_SANDBOX, script]);
     host.run().keys("and then\n").exits(0).shows("  | one\nAll is well.\n").shows("Heard: and then");
     let files = host.transcripts();
     let mut host = host.moved(Mode::Task, Some("run: touch here"));
     let before = fs::read(host.start.dir.join(&files[0])).unwrap();
-    host.run().close().exits(0).idle_after(3).has_said("tool", "Shell: echo one").counts_as_the_stub();
+    host.run()
+        .close()
+        .exits(0)
+        .idle_after(3)
+        .has_said("tool", "Shell: echo one")
+        .has_same_token_counts_as_stub();
     assert!(host.path("tree/here").exists() && host.transcripts() == files);
     assert_eq!(host.last_request().body.matches(script).count(), 1);
 
-    let laptop = host.neighbour();
+    let laptop = host.another_host();
     let url = host.stub.url();
     laptop.write(
         "home/.codex/config.toml",
@@ -39,7 +45,7 @@ fn a_task_goes_on_in_the_same_file_on_another_host() {
     resume_at(&laptop, &back);
     assert_eq!(host.last_request().path, "/own/responses");
 
-    // The store may have less than the host had.
+    // A session may resume with a shorter transcript than this host had, if the cluster did not receive the end.
     host.write(&format!("dir/{}", files[0]), before);
     host.start.message = Some("status: 400".into());
     host.run().exits(1).shows("-- The stub answers 400.");
@@ -50,7 +56,7 @@ fn a_task_goes_on_in_the_same_file_on_another_host() {
 fn a_chat_asks_and_follows_sub_agents_compact_and_clear() {
     let mut host = Host::new(
         Mode::Chat,
-        &["codex", FREE, "-a", "untrusted", "run: touch a ;; run: touch b ;; ask: Blue?"],
+        &["codex", NO_SANDBOX, "-a", "untrusted", "run: touch a ;; run: touch b ;; ask: Blue?"],
     );
     host.run()
         .waits_for("touch a")
@@ -73,16 +79,18 @@ fn a_chat_asks_and_follows_sub_agents_compact_and_clear() {
     host.keys("/clear\nafresh\n")
         .idle_after(4)
         .has_said("person", "run: touch here ;; agent: say: Part done.")
-        .counts_as_the_stub();
+        .has_same_token_counts_as_stub();
     assert_ne!(host.summary().own_id, first);
     host.keys("status: 429 30\n")
         .until("a retry", |host| matches!(host.activity(), Activity::Throttled { .. }));
 }
 
 #[test]
-fn a_terminal_tells_what_it_does() {
-    let mut host =
-        Host::new(Mode::Terminal, &["codex", FREE, "run: echo log=$RUST_LOG ;; run: rm -rf a ;; wait: 600"]);
+fn the_activity_of_a_terminal_is_detected() {
+    let mut host = Host::new(
+        Mode::Terminal,
+        &["codex", NO_SANDBOX, "run: echo log=$RUST_LOG ;; run: rm -rf a ;; wait: 600"],
+    );
     host.run().waits_for("permission for Shell: rm -rf a").has_said("result", "log=");
     host.press("\r", |host| host.activity() == Activity::Working)
         .press("\x1b", |host| host.summary().turns == 1)
@@ -98,9 +106,9 @@ fn a_terminal_tells_what_it_does() {
 }
 
 #[test]
-fn the_person_is_at_home_with_the_login_of_the_host() {
+fn the_users_settings_apply_with_the_login_of_the_host() {
     let mut host = Host::new(Mode::Task, &["codex", "exec", "--json", "hello"]);
-    let laptop = host.neighbour();
+    let laptop = host.another_host();
     laptop.write("home/.codex/AGENTS.md", "Rhyme always.");
     laptop.write(
         "home/.codex/config.toml",
@@ -123,7 +131,7 @@ fn the_person_is_at_home_with_the_login_of_the_host() {
 #[test]
 fn a_conversation_of_the_built_in_provider_goes_to_the_farm_and_back() {
     let mut host = Host::new(Mode::Chat, &["codex"]);
-    let laptop = host.neighbour();
+    let laptop = host.another_host();
     laptop.write("home/.codex/config.toml", format!("openai_base_url='{}/own'", host.stub.url()));
     laptop.write("home/.codex/auth.json", r#"{"OPENAI_API_KEY": "of-the-laptop"}"#);
     laptop.shell("codex exec --skip-git-repo-check 'on the laptop'; cp ~/.codex/sessions/*/*/*/* saved");

@@ -1,4 +1,6 @@
-//! A test host with a home, a tree and one session, which does what its agent would do there.
+//! A simulated host for one session: a temporary home directory and work tree, in which a real agent program runs against the model
+//! stub. It starts the program and reads its transcripts as the host's agent would. The assertion methods wait until their
+//! condition holds.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -13,13 +15,15 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use rustix::process::{Pid, Signal, kill_process_group};
 use rustix::pty::{self, OpenptFlags};
-use stratavore_adapter::{Activity, Mode, Reader, Start, Summary, TranscriptEntry, forget_state, recognise};
+use stratavore_adapter::{
+    Activity, Mode, Reader, Start, Summary, TranscriptEntry, recognise, remove_run_state,
+};
 use stratavore_stub::{Request, Stub};
 
 pub(crate) const KEY: &str = "made-up-key-0123456789-abcdefghij";
 pub(crate) const SESSION: &str = "11111111-2222-4333-8444-555555555555";
 pub(crate) const FORK: &str = "66666666-2222-4333-8444-555555555555";
-const LIMIT: Duration = Duration::from_secs(240);
+const TIMEOUT: Duration = Duration::from_secs(240);
 
 pub(crate) struct Host {
     pub(crate) stub: Arc<Stub>,
@@ -84,7 +88,7 @@ impl Host {
     }
 
     /// Another host with the same stub and command, and no files.
-    pub(crate) fn neighbour(&self) -> Host {
+    pub(crate) fn another_host(&self) -> Host {
         Host::with(self.stub.clone(), self.start.clone())
     }
 
@@ -124,7 +128,7 @@ impl Host {
         |name| self.env.get(name).cloned()
     }
 
-    /// Without the adapter.
+    /// Runs a shell script in the work tree, with this host's environment.
     pub(crate) fn shell(&self, script: &str) {
         let output = Command::new("sh")
             .args(["-ec", script])
@@ -137,17 +141,17 @@ impl Host {
     }
 
     pub(crate) fn run(&mut self) -> &mut Host {
-        forget_state(&self.start.dir);
+        remove_run_state(&self.start.dir);
         let mut command = Command::new("setsid");
         let [stdin, input, output, stdout]: [OwnedFd; 4] = if self.start.mode == Mode::Terminal {
             command.arg("--ctty");
             let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
-            let ours = pty::openpt(flags).unwrap();
-            pty::unlockpt(&ours).unwrap();
+            let master = pty::openpt(flags).unwrap();
+            pty::unlockpt(&master).unwrap();
             let size = rustix::termios::Winsize { ws_row: 40, ws_col: 120, ws_xpixel: 0, ws_ypixel: 0 };
-            rustix::termios::tcsetwinsize(&ours, size).unwrap();
-            let theirs = pty::ioctl_tiocgptpeer(&ours, flags).unwrap();
-            [theirs.try_clone().unwrap(), ours.try_clone().unwrap(), ours, theirs]
+            rustix::termios::tcsetwinsize(&master, size).unwrap();
+            let slave = pty::ioctl_tiocgptpeer(&master, flags).unwrap();
+            [slave.try_clone().unwrap(), master.try_clone().unwrap(), master, slave]
         } else {
             let (to, from) = (std::io::pipe().unwrap(), std::io::pipe().unwrap());
             [to.0.into(), to.1.into(), from.0.into(), from.1.into()]
@@ -188,7 +192,7 @@ impl Host {
         self
     }
 
-    /// Again and again: dialogs ignore keys in their first moments.
+    /// Presses the key every second until `done`, because dialogs ignore keys in their first moments.
     #[track_caller]
     pub(crate) fn press(&mut self, key: &str, done: impl Fn(&mut Host) -> bool) -> &mut Host {
         let mut last = Instant::now();
@@ -239,13 +243,13 @@ impl Host {
     pub(crate) fn until(&mut self, what: &str, mut done: impl FnMut(&mut Host) -> bool) -> &mut Host {
         let began = Instant::now();
         loop {
-            let hopeless =
-                began.elapsed() > LIMIT || self.child.as_ref().is_none_or(|(_, it)| it.is_finished());
+            let cannot_succeed =
+                began.elapsed() > TIMEOUT || self.child.as_ref().is_none_or(|(_, it)| it.is_finished());
             if done(self) {
                 return self;
             }
             assert!(
-                !hopeless,
+                !cannot_succeed,
                 "expected {what}: {:?} {:?}\n{:?}",
                 self.activity(),
                 self.summary(),
@@ -277,7 +281,7 @@ impl Host {
         self.until(text, |host| matches!(host.activity(), Activity::Failed { error } if error.contains(text)))
     }
 
-    /// By `status: 429 30`.
+    /// Waits until the program reports the retry that the script step `status: 429 30` causes.
     #[track_caller]
     pub(crate) fn is_throttled(&mut self) -> &mut Host {
         self.until("a time to go on", |host| {
@@ -294,7 +298,7 @@ impl Host {
         self
     }
 
-    /// Not that for a title.
+    /// The newest request to the model, not counting requests for a title.
     pub(crate) fn last_request(&self) -> Request {
         self.stub
             .requests()
@@ -304,7 +308,7 @@ impl Host {
     }
 
     #[track_caller]
-    pub(crate) fn counts_as_the_stub(&mut self) {
+    pub(crate) fn has_same_token_counts_as_stub(&mut self) {
         let sums = self
             .stub
             .requests()

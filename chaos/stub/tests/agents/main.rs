@@ -1,4 +1,4 @@
-//! The adapters with the real programs, which deploy/agents.sh installs, against the stub.
+//! Tests of the adapters with the real agent programs, which deploy/agents.sh installs. A stub stands in for the model provider.
 
 #![allow(clippy::unwrap_used, reason = "the lint's exemption for tests misses their builders")]
 

@@ -1,10 +1,11 @@
-//! Plain commands, programs that the adapters do not know, and git.
+//! Tests of commands that no adapter knows, of unsupported versions of agent programs, and of the git identity and token in a
+//! session.
 
 use stratavore_adapter::{Activity, Home, Kind, Mode};
 
 use crate::host::{Host, SESSION};
 
-fn claude_of(version: &str) -> Host {
+fn fake_claude_with_version(version: &str) -> Host {
     let host = Host::new(Mode::Terminal, &["claude", "hello"]);
     host.write(
         "bin/claude",
@@ -18,16 +19,16 @@ fn an_unknown_version_runs_as_a_plain_command_and_says_so() {
     for (version, why) in
         [("1.0.3 (Claude Code)", "too old"), ("3.0.0 (Claude Code)", "unknown"), ("2.9.0", "unknown")]
     {
-        let mut host = claude_of(version);
+        let mut host = fake_claude_with_version(version);
         host.run().exits(0).shows("runs as a plain command").shows(why).shows("got hello.");
         assert_eq!(host.activity(), Activity::Unknown);
     }
-    claude_of("2.9.0-beta (Claude Code)").run().exits(0).shows("--session-id");
+    fake_claude_with_version("2.9.0-beta (Claude Code)").run().exits(0).shows("--session-id");
 }
 
 #[test]
 fn an_unknown_version_does_not_repeat_the_first_prompt() {
-    let mut host = claude_of("3.0.0 (Claude Code)");
+    let mut host = fake_claude_with_version("3.0.0 (Claude Code)");
     host.write(
         &format!("dir/projects/a/{SESSION}.jsonl"),
         format!("{{\"type\":\"user\",\"sessionId\":\"{SESSION}\"}}\n"),
@@ -36,7 +37,7 @@ fn an_unknown_version_does_not_repeat_the_first_prompt() {
 }
 
 #[test]
-fn what_is_missing_is_named() {
+fn a_missing_program_settings_file_or_prompt_is_reported() {
     Host::new(Mode::Task, &["./claude", "-p", "hello"])
         .run()
         .exits(126)
@@ -49,7 +50,7 @@ fn what_is_missing_is_named() {
 }
 
 #[test]
-fn git_has_the_name_and_gives_the_token_to_the_remotes_only() {
+fn git_gets_the_users_name_and_offers_the_token_only_to_the_remotes() {
     // `git credential` only asks helpers; it connects to nothing.
     let script = "git var GIT_AUTHOR_IDENT
         for url in https://ours.test https://other.test http://ours.test; do
@@ -57,7 +58,7 @@ fn git_has_the_name_and_gives_the_token_to_the_remotes_only() {
           echo \"$url $(grep password answer).\"
         done; exit 7";
     let mut host = Host::new(Mode::Task, &["sh", "-c", script]);
-    let laptop = host.neighbour();
+    let laptop = host.another_host();
     laptop.write("home/.gitconfig", "[user]\nname = Ann O'Neil\nemail = ann@example.com\n");
     Home::collect(Kind::Command, &laptop.variables(), &laptop.start.tree)
         .unwrap()

@@ -1,4 +1,5 @@
-//! Answers that come late, twice or in the wrong form, and texts that try to be more than text.
+//! Tests of answers to an agent's questions that come late, twice or in the wrong form, and of questions that contain terminal
+//! escape sequences. The prefix `s7_` marks tests of rule S7 in docs/protocol.md: the first answer wins.
 
 use rustix::process::Signal;
 use stratavore_chaos::eventually::eventually_true;
@@ -7,7 +8,7 @@ use stratavore_chaos::processes::signal;
 use stratavore_chaos::ran::run;
 use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
 
-use super::{WHOLE_LIFE, answer, events_of};
+use super::{ALL_EVENTS, answer, events_of};
 use crate::roles::person;
 
 #[test]
@@ -28,9 +29,10 @@ fn s7_a_second_answer_is_refused_and_the_terminal_may_have_been_quicker() {
     answer(&farm, &id, &["deny"]).refused(5, &["was answered by user/", "allow"]);
     farm.went_on_once(&name, &id, "one");
     watcher.shows("(cli): allow");
-    assert_eq!(events_of(&farm, &id), WHOLE_LIFE);
+    assert_eq!(events_of(&farm, &id), ALL_EVENTS);
 
-    // While the agent is frozen, the answer stays in flight and a line overtakes it on the way to the program.
+    // While the host's agent is frozen, the inbox's answer cannot reach the program, so a line typed at the terminal gets there
+    // first.
     let (id, agent) = (farm.ask(&name, "two"), farm.agent_pid(0));
     let driver =
         farm.processes().into_iter().find(|it| it.arguments.get(1).is_some_and(|word| word == "session"));
@@ -63,7 +65,7 @@ fn s7_a_question_closes_when_its_session_moves_or_ends() {
     let name = farm.asking_script();
     let (before, to) = (farm.ask(&name, "one"), format!("host-{}", 1 - farm.host_of(&name)));
     farm.cli(&["move", &name, "--to", &to, "--now"]).ok();
-    // It is told to continue, and asks whether it may run that.
+    // On its new host the session gets the message "Continue", and the scripted agent asks whether it may run that as a command.
     let after = farm.await_question(&name, "Continue");
     answer(&farm, &before, &["allow"]).refused(5, &["is closed"]);
     assert_eq!(farm.question(&after)["state"], "open");

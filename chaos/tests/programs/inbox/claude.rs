@@ -1,4 +1,6 @@
-//! Tests of questions from the real Claude Code.
+//! Tests that the questions of the real Claude Code reach the inbox, the cluster's list of open questions, and can be answered
+//! there. Messages such as `run: ls ;; ask: Blue?` tell the model stub how to respond. The prefix `s7_` marks tests of rule S7 in
+//! docs/protocol.md: the first answer wins.
 
 use rustix::process::Signal;
 use serde_json::json;
@@ -8,7 +10,7 @@ use stratavore_chaos::inbox::ASKING_CLAUDE;
 use stratavore_chaos::processes::signal;
 use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
 
-use super::{WHOLE_LIFE, answer, events_of};
+use super::{ALL_EVENTS, answer, events_of};
 
 /// Presses a key until the question is over: a dialog ignores keys in its first moment.
 fn press(farm: &SessionFarm, name: &str, id: &str, key: &str) {
@@ -35,16 +37,16 @@ fn s7_a_terminal_is_answered_from_the_inbox_through_a_restart_of_the_agent_and_a
     assert_eq!(farm.question(&one)["input"]["command"], "echo one >>went-on");
     assert_eq!(farm.metric(0, "stratavore_questions_open"), Ok(1.0));
 
-    // The answer is committed while no agent listens, and the next one brings it.
+    // The answer is committed while the host's agent is frozen. That agent is then killed, and its successor delivers the answer.
     let agent = farm.agent_pid(0);
     signal(agent, Signal::STOP);
     answer(&farm, &one, &["allow"]).ok();
     signal(agent, Signal::KILL);
     let confirmed = farm.await_receipt(&one);
     assert_eq!([&confirmed["state"], &confirmed["answered_through"]], ["answered", "cli"]);
-    assert_eq!(events_of(&farm, &one), WHOLE_LIFE);
+    assert_eq!(events_of(&farm, &one), ALL_EVENTS);
 
-    // It leaves the inbox while its command still runs.
+    // A question that is answered at the terminal leaves the inbox while its command still runs.
     let two = farm.await_question("web-1", "echo two");
     press(&farm, "web-1", &two, "\r");
     assert_eq!(farm.await_receipt(&two)["answered_through"], "terminal");
@@ -74,7 +76,7 @@ fn s7_a_terminal_is_answered_from_the_inbox_through_a_restart_of_the_agent_and_a
 }
 
 #[test]
-fn a_plan_is_refused_and_accepted_always_lasts_and_a_sub_agent_asks_in_attach() {
+fn plans_always_and_a_sub_agents_question_are_answered() {
     let farm = SessionFarm::start(Plan::default(), 1);
     farm.project("web");
     let script = "plan: First paint it red. ;; plan: First paint it green. ;; run: touch a ;; run: touch b ;; \
@@ -97,7 +99,7 @@ fn a_plan_is_refused_and_accepted_always_lasts_and_a_sub_agent_asks_in_attach() 
 }
 
 #[test]
-fn a_chat_and_tasks_ask() {
+fn questions_of_a_chat_and_of_tasks_reach_the_inbox() {
     let farm = SessionFarm::start(Plan::default(), 1);
     let chat = farm.asking_claude();
     let id = farm.ask(&chat, "one");
@@ -107,7 +109,7 @@ fn a_chat_and_tasks_ask() {
     answer(&farm, &farm.await_question(&chat, "Which fruit?"), &["--text", "a medlar"]).ok();
     farm.request_with("a medlar");
 
-    // With a format of its own nobody drives the program, and the hook asks.
+    // If the user chooses an output format, Stratavore does not read the program's output, and the question arrives through a hook.
     for (name, format) in [("driven", &[][..]), ("raw", &["--output-format", "json"])] {
         let command = [&ASKING_CLAUDE[..], format, &["-p", "run: touch made"]].concat();
         let runner = text(&farm.launch("web", &["--workspace", "scratch", "--name", name], &command), "id");
@@ -129,9 +131,9 @@ fn the_hook_of_an_isolated_session_reaches_the_inbox() {
     assert_eq!(farm.went_on_once("web-1", &id, "one")["answered_through"], "cli");
 }
 
-/// The stub has no safety check, so auto mode opens a dialog, and runs no hook for it.
+/// The model stub cannot answer auto mode's safety check, so Claude Code opens a dialog, and runs no hook for it.
 #[test]
-fn a_dialog_that_no_hook_hears_of_is_listed_until_the_terminal_answers_it() {
+fn a_dialog_without_a_hook_is_listed_until_the_terminal_answers_it() {
     let farm = SessionFarm::start(Plan::default(), 1);
     farm.project("web");
     farm.running(

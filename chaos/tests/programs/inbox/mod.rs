@@ -1,4 +1,5 @@
-//! Questions of agents, from the program to the answer and back.
+//! End-to-end tests of the inbox, the cluster's list of the questions that agent programs ask. The prefix `s7_` marks tests of rule
+//! S7 in docs/protocol.md: the first answer to a question wins.
 
 mod answers;
 mod claude;
@@ -21,4 +22,5 @@ fn events_of(farm: &LocalFarm, id: &str) -> Vec<String> {
     farm.events().into_iter().filter(is_about).map(|event| text(&event, "type")).collect()
 }
 
-const WHOLE_LIFE: [&str; 3] = ["question.opened", "question.answered", "question.closed"];
+/// The events of a question that is asked, answered, and confirmed by the program.
+const ALL_EVENTS: [&str; 3] = ["question.opened", "question.answered", "question.closed"];

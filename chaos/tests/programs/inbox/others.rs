@@ -1,4 +1,5 @@
-//! Tests of questions from the real Codex and OpenCode.
+//! Tests that the permission requests of the real Codex and OpenCode reach the inbox, the cluster's list of open questions, and can
+//! be answered there. Messages such as `run: ls` tell the model stub how to respond.
 
 use stratavore_chaos::eventually::eventually_true;
 use stratavore_chaos::farm::{Plan, text};
@@ -42,7 +43,7 @@ fn whoever_is_attached_to_codex_sees_its_question_as_text_and_answers_it() {
 }
 
 #[test]
-fn a_chat_and_a_task_of_codex_ask() {
+fn permissions_of_a_codex_chat_and_task_reach_the_inbox() {
     let farm = SessionFarm::start(Plan::default(), 1);
     let chat = farm.asking(&["--chat"], &[&CODEX[..], &["-a", "untrusted"]].concat());
     farm.say(&chat, r#"run: touch 'a b' "it's""#);
@@ -65,7 +66,7 @@ fn a_chat_and_a_task_of_codex_ask() {
 }
 
 #[test]
-fn opencode_asks() {
+fn a_permission_of_opencode_reaches_the_inbox() {
     let farm = SessionFarm::start(Plan::default(), 1);
     let name = farm.asking(&["-e", r#"OPENCODE_PERMISSION={"bash": "ask"}"#], &["opencode", "acp"]);
     farm.say(&name, "run: echo one >>went-on");

@@ -1,4 +1,5 @@
-//! Ten answers at once, while the leader dies.
+//! Tests that of ten simultaneous answers to one question of an agent exactly one takes effect, even while the Raft leader is
+//! killed (rule S7 in docs/protocol.md). The answers come from the command line, the REST API, Telegram and the session's terminal.
 
 use std::sync::Barrier;
 
@@ -11,12 +12,12 @@ use stratavore_chaos::receivers::Telegram;
 use stratavore_chaos::rest::Rest;
 use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
 
-use super::{WHOLE_LIFE, events_of};
+use super::{ALL_EVENTS, events_of};
 
 /// The interface and the choice of an answer, if the cluster accepted it.
-type Taken = Option<(&'static str, &'static str)>;
+type Accepted = Option<(&'static str, &'static str)>;
 
-fn by_command_line(farm: &SessionFarm, id: &str, choice: &'static str) -> Taken {
+fn by_command_line(farm: &SessionFarm, id: &str, choice: &'static str) -> Accepted {
     let request_id = uuid::Uuid::now_v7().to_string();
     eventually("the outcome of a command", TIMEOUT, || {
         let ran = farm.cli(&["inbox", "answer", id, choice, "--request-id", &request_id]);
@@ -28,7 +29,7 @@ fn by_command_line(farm: &SessionFarm, id: &str, choice: &'static str) -> Taken 
     })
 }
 
-fn by_rest(rest: &Rest, id: &str, choice: &'static str) -> Taken {
+fn by_rest(rest: &Rest, id: &str, choice: &'static str) -> Accepted {
     let request_id = uuid::Uuid::now_v7().to_string();
     let body = json!({"request_id": request_id, "question": id, "choice": choice, "through": "web"});
     eventually("the outcome of a request", TIMEOUT, || {
@@ -41,12 +42,13 @@ fn by_rest(rest: &Rest, id: &str, choice: &'static str) -> Taken {
     })
 }
 
-/// Nine answers, and a typed one if the terminal takes part. `meanwhile` begins with them.
+/// Makes the session ask to run a command that writes `word`, and sends ten answers at once. One of them is typed at the terminal
+/// if `uses_terminal`. `meanwhile` starts at the same moment.
 fn race(
     farm: &SessionFarm,
     bot: &Telegram,
     (name, word): (&str, &str),
-    types: bool,
+    uses_terminal: bool,
     meanwhile: impl FnOnce(),
 ) {
     farm.say(name, &format!("run: echo {word} >>went-on ;; say: Went on after {word}."));
@@ -54,13 +56,13 @@ fn race(
     let (message, start) = (&bot.question(word), &Barrier::new(11));
     let mut rest = Rest::certified(farm, &farm.admin_context(), false);
     rest.base = format!("https://{}", farm.nodes[farm.follower()].endpoint());
-    let taken: Vec<_> = std::thread::scope(|scope| {
+    let accepted: Vec<_> = std::thread::scope(|scope| {
         let rest = &rest;
         let answer = move |n: usize| {
             let choice = ["allow", "deny"][n % 2];
             start.wait();
             match n {
-                0 if types => {
+                0 if uses_terminal => {
                     farm.say(name, "yes");
                     None
                 }
@@ -78,33 +80,33 @@ fn race(
         racers.into_iter().filter_map(|racer| racer.join().unwrap()).collect()
     });
     let question = farm.await_receipt(id);
-    let (door, choice) = (text(&question, "answered_through"), text(&question, "choice"));
-    if door == "terminal" {
-        assert!(types && choice == "allow" && taken.len() <= 1, "{taken:?} {question}");
+    let (interface, choice) = (text(&question, "answered_through"), text(&question, "choice"));
+    if interface == "terminal" {
+        assert!(uses_terminal && choice == "allow" && accepted.len() <= 1, "{accepted:?} {question}");
     } else {
-        assert_eq!(taken, [(door.as_str(), choice.as_str())], "{question}");
+        assert_eq!(accepted, [(interface.as_str(), choice.as_str())], "{question}");
     }
-    assert_eq!(events_of(farm, id), WHOLE_LIFE);
-    let went_on = || {
+    assert_eq!(events_of(farm, id), ALL_EVENTS);
+    let continuations = || {
         farm.said(name, "transcript", "agent")
             .iter()
             .filter(|said| said.ends_with(&format!("after {word}.")))
             .count()
     };
-    farm.await_session(name, "through its turn", |session| session["state"] == "idle" && went_on() > 0);
+    farm.await_session(name, "through its turn", |session| session["state"] == "idle" && continuations() > 0);
     let runs = farm.beside(name, "touch went-on; cat went-on").lines().filter(|line| *line == word).count();
-    assert_eq!((went_on(), runs), (1, usize::from(choice == "allow")), "{question}");
+    assert_eq!((continuations(), runs), (1, usize::from(choice == "allow")), "{question}");
 }
 
 #[test]
-fn s7_of_ten_answers_from_four_doors_one_wins_through_a_leaders_death() {
+fn s7_one_of_ten_simultaneous_answers_wins_while_the_leader_dies() {
     let (mut farm, bot) = (SessionFarm::start(Plan::default().nodes(3), 1), Telegram::start());
     farm.cli_with_input(&bot.add_arguments(), Telegram::TOKEN).ok();
     let name = farm.asking_claude();
-    for (word, types) in [("quince", false), ("medlar", true)] {
+    for (word, uses_terminal) in [("quince", false), ("medlar", true)] {
         let leader = farm.leader();
         let pid = farm.node_pids()[leader];
-        race(&farm, &bot, (&name, word), types, || signal(pid, Signal::KILL));
+        race(&farm, &bot, (&name, word), uses_terminal, || signal(pid, Signal::KILL));
         farm.kill_node_at(leader);
         farm.start_node_at(leader);
     }

@@ -4,7 +4,7 @@ use stratavore_chaos::eventually::{eventually, eventually_true};
 use stratavore_chaos::farm::Plan;
 use stratavore_chaos::sessions::{CLAUDE, KEY, SessionFarm, TIMEOUT};
 
-fn goes_on_elsewhere(flags: &[&str], command: &[&str]) {
+fn assert_resumes_on_another_host(flags: &[&str], command: &[&str]) {
     let farm = SessionFarm::start(Plan::default(), 2);
     farm.repository();
     farm.running("web", &[&["--from", ".", "--host", "host-0"], flags].concat(), command);
@@ -21,13 +21,13 @@ fn goes_on_elsewhere(flags: &[&str], command: &[&str]) {
 }
 
 #[test]
-fn codex_goes_on_elsewhere() {
-    goes_on_elsewhere(&["--chat"], &["codex", "--sandbox", "danger-full-access"]);
+fn codex_resumes_elsewhere() {
+    assert_resumes_on_another_host(&["--chat"], &["codex", "--sandbox", "danger-full-access"]);
 }
 
 #[test]
-fn opencode_goes_on_elsewhere() {
-    goes_on_elsewhere(&[], &["opencode", "acp"]);
+fn opencode_resumes_elsewhere() {
+    assert_resumes_on_another_host(&[], &["opencode", "acp"]);
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! Tests that anything missing or full gives a clear error, and the session continues.
+//! Tests that a missing program, an overlong message or a full disk gives a clear error, and that the session continues where it
+//! can.
 
 use stratavore_chaos::eventually::eventually_true;
 use stratavore_chaos::farm::{Plan, text};
@@ -73,7 +74,7 @@ fn a_tree_that_is_larger_than_the_store_stays_on_its_host_and_says_so() {
         farm.said(&name, "transcript", "agent").contains(&"Heard: still talking".into())
     });
     farm.rest(&name);
-    // A new agent looks for what it may remove.
+    // The restarted agent checks which sessions it may remove from the host.
     stratavore_chaos::processes::signal(farm.agent_pid(0), rustix::process::Signal::KILL);
     eventually_true("the agent to keep it", TIMEOUT, || {
         farm.agents[0].process.as_ref().unwrap().log().contains("so its files stay")

@@ -1,4 +1,6 @@
-//! Tests of hosts that die, stop responding or shut down while running sessions.
+//! Tests of hosts that die, stop responding or shut down while they run sessions. Messages such as `run: ls ;; wait: 900` tell the
+//! model stub how to respond. The prefix `s2_` marks a test of rule S2 in docs/protocol.md: what a cut-off host writes after the
+//! session has continued elsewhere is kept, but is not part of the conversation.
 
 use std::collections::BTreeSet;
 use std::time::SystemTime;
@@ -13,15 +15,15 @@ use stratavore_stub::Stub;
 
 use super::LEASE;
 
-/// Every kind of change, and a merge with a conflict.
-const MESS: &str = r#"
+/// A script that makes every kind of change to a repository, including a merge with a conflict.
+const MAKE_CHANGES: &str = r#"
 git checkout -q -b side; echo side >README; git commit -qam side; git checkout -q -
 echo ours >README; git commit -qam ours; git merge side >/dev/null || true
 echo staged >staged; git add staged; echo unstaged >>staged; echo new >untracked; rm doomed
 ln -s README link; printf '#!/bin/sh\n' >tool; chmod 755 tool; printf 'a\r\nb\r\n' >dos.txt; echo changed >>large.bin
 "#;
 
-/// Work tree, index and HEAD.
+/// A script that prints the state of the work tree, the index and HEAD.
 const FINGERPRINT: &str =
     "find . -path ./.git -prune -o ! -type d -printf '%p %m %l\\n' -type f -exec sha256sum {} ';' | sort
 git ls-files -s; git rev-parse HEAD MERGE_HEAD side; git symbolic-ref HEAD";
@@ -31,14 +33,14 @@ fn plan() -> Plan {
 }
 
 #[test]
-fn a_session_whose_host_dies_within_a_turn_goes_on_elsewhere_with_its_conversation_and_files() {
+fn a_session_whose_host_dies_within_a_turn_resumes_elsewhere_with_its_conversation_and_files() {
     let mut farm = SessionFarm::start(plan().nodes(either(1, 3)), 0);
     farm.environment.extend(either(Some(("STRATAVORE_AGENT__CHECKPOINT_SECONDS".into(), "2".into())), None));
     (0..2).for_each(|_| farm.add_host());
     farm.repository();
     std::fs::write(
         farm.work().join("mess.sh"),
-        format!("{MESS}\n({FINGERPRINT}) >$HOME/part; mv $HOME/part $HOME/before; touch done"),
+        format!("{MAKE_CHANGES}\n({FINGERPRINT}) >$HOME/part; mv $HOME/part $HOME/before; touch done"),
     )
     .unwrap();
     farm.laptop(
@@ -55,7 +57,7 @@ fn a_session_whose_host_dies_within_a_turn_goes_on_elsewhere_with_its_conversati
     terminal.shows("wait: 900");
     terminal.type_bytes(b"\r");
     let first = farm.host_of("work-1");
-    // Nobody asks for a checkpoint: `done` is the last of nine files.
+    // This waits for a periodic checkpoint. `done` is the last of the nine files that the script changes.
     let session = farm.await_session("work-1", "stored in mid-turn", |session| session["files_changed"] == 9);
     assert_eq!(session["state"], "working");
     let before = std::fs::read_to_string(farm.disk(first).join("home/before")).unwrap();
@@ -118,7 +120,7 @@ fn sessions_in_worktrees_keep_their_own_files_through_the_death_of_two_hosts() {
 }
 
 #[test]
-fn s2_what_a_cut_host_writes_is_kept_apart_and_nothing_of_it_runs_after_the_fence() {
+fn s2_late_work_of_a_cut_off_host_is_kept_separately_and_stops_at_its_deadline() {
     if !Network::is_possible() {
         return eprintln!("not tested: cutting networks needs root");
     }
@@ -156,7 +158,7 @@ fn s2_what_a_cut_host_writes_is_kept_apart_and_nothing_of_it_runs_after_the_fenc
     assert!(stubs[0].requests().iter().all(|request| request.at < fence));
     assert!(farm.said(&name, "late", "result").iter().any(|result| result.contains("behind-42")));
 
-    // Back on the host that has the late lines in its files.
+    // The session returns to the host whose files still have the lines that it wrote while it was cut off.
     farm.secret("ANTHROPIC_BASE_URL", &stubs[0].url());
     farm.await_host("host-0", "ready");
     farm.cli(&["move", &name, "--to", "host-0"]).ok();
@@ -196,7 +198,7 @@ fn a_task_whose_machine_shuts_down_is_finished_elsewhere_with_its_last_files() {
 }
 
 #[test]
-fn a_session_that_no_node_answered_for_too_long_goes_on_where_its_program_is_not_too_old() {
+fn a_session_stopped_by_lost_contact_resumes_on_a_host_with_a_supported_program() {
     let mut farm = SessionFarm::start(plan(), 2);
     farm.repository();
     let name = farm.chat(&[]);

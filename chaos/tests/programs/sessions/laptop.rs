@@ -1,4 +1,5 @@
-//! From a laptop to the farm and back.
+//! Tests that send files and conversations from a user's own machine (the laptop) to the cluster (the farm), and fetch the results
+//! back.
 
 use stratavore_chaos::farm::{Plan, text};
 use stratavore_chaos::ran::run;
@@ -29,7 +30,7 @@ fn a_large_repository_goes_with_its_uncommitted_work_and_comes_back_as_a_branch(
 }
 
 #[test]
-fn a_directory_without_git_comes_back_beside_itself() {
+fn a_directory_without_git_is_pulled_into_a_sibling_directory() {
     let farm = SessionFarm::start(Plan::default(), 1);
     farm.laptop("echo one >notes");
     farm.cli(&["launch", "--from", "../home"]).refused(2, &["home directory"]);
@@ -43,7 +44,7 @@ fn a_directory_without_git_comes_back_beside_itself() {
 }
 
 #[test]
-fn a_conversation_of_the_laptop_goes_on_at_the_farm_with_the_persons_settings_and_comes_back() {
+fn a_conversation_of_the_laptop_resumes_at_the_farm_with_the_persons_settings_and_comes_back() {
     let farm = SessionFarm::start(Plan::default(), 2);
     farm.repository();
     let local = |words: &[&str]| {

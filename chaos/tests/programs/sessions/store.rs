@@ -1,4 +1,6 @@
-//! Tests that the store keeps acknowledged data and removes deleted data.
+//! Tests that the session store on the nodes keeps acknowledged data and removes deleted data. The prefixes of test names refer to
+//! rules in docs/protocol.md: a deletion reaches every copy (S3), acknowledged data is on a majority of the nodes (S4), and hosts
+//! resend what the store lacks (S6).
 
 use std::fs;
 
@@ -11,7 +13,7 @@ use stratavore_chaos::sessions::{CLAUDE, SessionFarm, TIMEOUT};
 use stratavore_chaos::spawned::Spawned;
 use stratavore_chaos::survival::either;
 
-fn is_whole(farm: &SessionFarm) -> bool {
+fn all_nodes_have_caught_up(farm: &SessionFarm) -> bool {
     (0..farm.nodes.len()).all(|at| {
         let ran = farm.cli_through(at, &["status", "-o", "json"]);
         ran.code == Some(0) && !ran.stdout.contains("catching up")
@@ -31,14 +33,14 @@ fn s4_all_that_was_acknowledged_outlives_killed_nodes_agents_and_disks() {
     names
         .iter()
         .for_each(|name| drop(farm.await_session(name, "idle", |session| session["state"] == "idle")));
-    let (rounds, mut dice) = (either(3, 18), 0x2545_f491_u64);
+    let (rounds, mut random) = (either(3, 18), 0x2545_f491_u64);
     for round in 1..=rounds {
         names.iter().for_each(|name| {
             farm.say(name, &format!("run: echo {round} >>count ;; wait: 1 ;; run: sha256sum count"))
         });
-        dice = dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        let victim = (dice >> 40) as usize;
-        std::thread::sleep(std::time::Duration::from_millis(dice >> 54));
+        random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        let victim = (random >> 40) as usize;
+        std::thread::sleep(std::time::Duration::from_millis(random >> 54));
         if round % 3 == 0 {
             processes::signal(farm.agent_pid(victim % 2), Signal::KILL);
         } else {
@@ -50,19 +52,19 @@ fn s4_all_that_was_acknowledged_outlives_killed_nodes_agents_and_disks() {
         }
         if round % 3 != 0 {
             farm.start_node_at(victim % 3);
-            eventually_true("three copies", TIMEOUT, || is_whole(&farm));
+            eventually_true("three copies", TIMEOUT, || all_nodes_have_caught_up(&farm));
         }
     }
     names.iter().for_each(|name| farm.rest(name));
     let sum = "cat count ../*/projects/*/*.jsonl | sha256sum";
     let written: Vec<_> = names.iter().map(|name| farm.beside(name, sum)).collect();
-    // No host can fill a gap any more, and each disk of the store goes in turn.
+    // The hosts are destroyed, so they cannot resend anything. Then each node in turn loses its store.
     (0..2).for_each(|host| farm.destroy(host));
     for at in 0..3 {
         farm.kill_node_at(at);
         fs::remove_dir_all(farm.nodes[at].data.join("store")).unwrap();
         farm.start_node_at(at);
-        eventually_true("three copies", TIMEOUT, || is_whole(&farm));
+        eventually_true("three copies", TIMEOUT, || all_nodes_have_caught_up(&farm));
     }
     for (name, written) in names.iter().zip(written) {
         farm.cli(&["sessions", "export", name, &format!("../{name}")]).ok();
@@ -74,7 +76,7 @@ fn s4_all_that_was_acknowledged_outlives_killed_nodes_agents_and_disks() {
     }
 }
 
-/// A resting session that has been on both hosts, and a backup from before it and its project.
+/// Takes a backup, and then creates a project and a session that runs on both hosts and is stopped. Returns the session's id.
 fn newer_than_the_backup(farm: &SessionFarm) -> String {
     farm.cli(&["cluster", "snapshot", "../backup"]).ok();
     farm.repository();
@@ -86,7 +88,8 @@ fn newer_than_the_backup(farm: &SessionFarm) -> String {
     id
 }
 
-/// rclone over the work directory of `place`, with which it ends; the section that names it.
+/// Serves the work directory of `place` as S3 with rclone, which ends when `place` is dropped. Returns the configuration that uses
+/// it as the archive.
 fn serve_s3(place: &LocalFarm) -> String {
     fs::create_dir(place.work().join("bucket")).unwrap();
     let mut rclone =
@@ -110,7 +113,7 @@ fn restore(farm: &mut SessionFarm) {
     farm.start_node();
 }
 
-fn goes_on_at_a_new_host(farm: &mut SessionFarm, id: &str) {
+fn assert_resumes_on_a_new_host(farm: &mut SessionFarm, id: &str) {
     farm.add_host();
     farm.cli(&["resume", id, "--host", "host-2", "-m", "after the restore"]).ok();
     let request = farm.request_with("after the restore");
@@ -127,7 +130,7 @@ fn s6_a_restored_cluster_gets_its_conversations_from_the_hosts() {
     farm.await_session(&id, "found", |session| session["state"] == "found" && session["turns"] == 2);
     eventually_true("its files", TIMEOUT, || farm.cli(&["pull", &id, "--into", "../pulled"]).code == Some(0));
     farm.destroy(1);
-    goes_on_at_a_new_host(&mut farm, &id);
+    assert_resumes_on_a_new_host(&mut farm, &id);
 }
 
 #[test]
@@ -148,11 +151,11 @@ fn s3_a_restored_cluster_gets_its_conversations_from_the_archive_and_a_deletion_
     farm.kill_agent(0);
     restore(&mut farm);
     farm.await_session(&id, "found", |session| session["state"] == "found");
-    goes_on_at_a_new_host(&mut farm, &id);
+    assert_resumes_on_a_new_host(&mut farm, &id);
 
     farm.cli(&["kill", "all"]).ok();
     farm.cli(&["sessions", "delete", &id]).ok();
-    // It was away, and has the first turn.
+    // Host 0 was down during the deletion, and still has the first turn.
     farm.boot(0);
     let traces = format!(
         "grep -rl rhubarb ../disk-* ../n/store || true; find ../disk-* ../n/store {} -path '*{id}*' -type f -size +1",
@@ -171,7 +174,7 @@ fn s3_a_restored_cluster_gets_its_conversations_from_the_archive_and_a_deletion_
 }
 
 #[test]
-fn a_tree_that_goes_back_and_forth_within_a_turn_is_stored_each_time_and_takes_room_once() {
+fn a_tree_that_goes_back_and_forth_within_a_turn_is_stored_each_time_and_takes_space_once() {
     let mut farm = SessionFarm::start(Plan::default(), 0);
     farm.environment.push(("STRATAVORE_AGENT__CHECKPOINT_SECONDS".into(), "1".into()));
     farm.add_host();

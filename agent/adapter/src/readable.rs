@@ -1,4 +1,4 @@
-//! The entries of a conversation in human-readable form.
+//! Turns the JSON of agent programs into text for people: the entries of a conversation, and short summaries of them.
 
 use std::fmt;
 
@@ -6,27 +6,27 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// Length limit for a tool call, a result, an error or a sentence, in bytes.
-const SHORT: usize = 300;
+const SHORT_TEXT_BYTES: usize = 300;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct TranscriptEntry {
     /// `person`, `agent`, `tool`, `result` or `note`.
     pub role: String,
-    /// Has no control characters but line ends and tabs.
+    /// Contains no control characters except line breaks and tabs.
     pub text: String,
 }
 
 impl TranscriptEntry {
     pub(crate) fn new(role: &str, text: &str) -> TranscriptEntry {
-        let most = if matches!(role, "person" | "agent") { usize::MAX } else { SHORT };
-        TranscriptEntry { role: role.to_owned(), text: cut(text, most) }
+        let max_bytes = if matches!(role, "person" | "agent") { usize::MAX } else { SHORT_TEXT_BYTES };
+        TranscriptEntry { role: role.to_owned(), text: sanitize(text, max_bytes) }
     }
 
     pub(crate) fn note(text: &str) -> TranscriptEntry {
         TranscriptEntry::new("note", text)
     }
 
-    /// Only the main thread speaks with the person.
+    /// Turns a message to or from a sub-agent into a note, because only the main agent talks with the user.
     pub(crate) fn of_sub_agent(self) -> TranscriptEntry {
         match self.role.as_str() {
             "person" => TranscriptEntry::note(&format!("To a sub-agent: {}", self.text)),
@@ -36,25 +36,25 @@ impl TranscriptEntry {
     }
 }
 
-/// As tasks and chats print it.
+/// Formats the entry as tasks and chats print it.
 impl fmt::Display for TranscriptEntry {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        let (first, further) = match self.role.as_str() {
+        let (first, continuation) = match self.role.as_str() {
             "person" => ("> ", "\n> "),
             "tool" => ("* ", "\n  "),
             "result" => ("  | ", "\n  | "),
             "note" => ("-- ", "\n   "),
             _ => ("", "\n"),
         };
-        write!(f, "{first}{}", self.text.replace('\n', further))
+        write!(f, "{first}{}", self.text.replace('\n', continuation))
     }
 }
 
-/// At most about `most` bytes, and no terminal control sequences.
-pub(crate) fn cut(text: &str, most: usize) -> String {
+/// Trims the text, removes terminal control sequences, and truncates it to about `max_bytes`.
+pub(crate) fn sanitize(text: &str, max_bytes: usize) -> String {
     let (mut kept, mut rest) = (String::new(), text.trim().chars());
     while let Some(c) = rest.next() {
-        if kept.len() >= most {
+        if kept.len() >= max_bytes {
             kept.push('…');
             break;
         } else if c == '\x1b' && rest.as_str().starts_with('[') {
@@ -68,7 +68,7 @@ pub(crate) fn cut(text: &str, most: usize) -> String {
 }
 
 pub(crate) fn one_line(text: &str) -> String {
-    cut(text, SHORT).replace(['\n', '\t'], " ")
+    sanitize(text, SHORT_TEXT_BYTES).replace(['\n', '\t'], " ")
 }
 
 pub(crate) fn last_sentence(text: &str) -> String {
@@ -83,8 +83,8 @@ pub(crate) fn last_sentence(text: &str) -> String {
     )
 }
 
-/// A tool with the most informative part of its input.
-pub(crate) fn call(name: &str, input: &Value) -> String {
+/// Describes a tool call by the tool's name and the most informative part of its input.
+pub(crate) fn describe_call(name: &str, input: &Value) -> String {
     let keys = [
         "/command",
         "/cmd",
@@ -105,18 +105,18 @@ pub(crate) fn call(name: &str, input: &Value) -> String {
     }
 }
 
-/// Reads JSON of another program, in which anything may be missing.
-pub(crate) trait Loose {
+/// Accessors for JSON from another program. They return an empty value if a field is missing or has another type.
+pub(crate) trait LenientJson {
     fn text(&self) -> &str;
     fn list(&self) -> &[Value];
     fn count(&self) -> u64;
-    /// A string, or the texts of blocks of content.
-    fn prose(&self) -> String;
-    /// An id or a model.
+    /// The value if it is a string. For content blocks, as the model APIs use them, the joined text of the blocks.
+    fn content_text(&self) -> String;
+    /// A non-empty string reduced to one line, for an id or the name of a model.
     fn name(&self) -> Option<String>;
 }
 
-impl Loose for Value {
+impl LenientJson for Value {
     fn text(&self) -> &str {
         self.as_str().unwrap_or("")
     }
@@ -125,15 +125,17 @@ impl Loose for Value {
         self.as_array().map_or(&[], Vec::as_slice)
     }
 
-    /// Small enough that sums of a few cannot overflow.
+    /// The number is capped, so that the sum of a few cannot overflow.
     fn count(&self) -> u64 {
         self.as_f64().map_or(0, |number| number as u64).min(1 << 53)
     }
 
-    fn prose(&self) -> String {
+    fn content_text(&self) -> String {
         match self {
-            Value::Array(blocks) => blocks.iter().map(Loose::prose).collect::<Vec<_>>().join("\n"),
-            Value::Object(block) => block.get("text").unwrap_or_else(|| &self["content"]).prose(),
+            Value::Array(blocks) => {
+                blocks.iter().map(LenientJson::content_text).collect::<Vec<_>>().join("\n")
+            }
+            Value::Object(block) => block.get("text").unwrap_or_else(|| &self["content"]).content_text(),
             other => other.text().to_owned(),
         }
     }

@@ -1,4 +1,4 @@
-//! `exec`, `cp`, `forward`, and who works in which directory.
+//! Tests of a user's access to a session's work tree with `exec`, `cp` and `forward`, and of which directory each session works in.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -12,7 +12,7 @@ use stratavore_chaos::spawned::Spawned;
 use super::IDLE;
 
 #[test]
-fn a_person_works_beside_the_agent_through_any_node() {
+fn exec_cp_and_forward_work_through_any_node() {
     let farm = SessionFarm::start(Plan::default().nodes(3), 1);
     farm.project("web");
     farm.running("web", &["--workspace", "scratch"], &IDLE);
@@ -34,12 +34,15 @@ fn a_person_works_beside_the_agent_through_any_node() {
         with_argument(&word).is_empty()
     });
 
-    let odd = "-a $(b) 'c'";
-    std::fs::write(farm.work().join(odd), (0..3_000_000_u32).map(|n| (n % 251) as u8).collect::<Vec<_>>())
-        .unwrap();
+    let odd_name = "-a $(b) 'c'";
+    std::fs::write(
+        farm.work().join(odd_name),
+        (0..3_000_000_u32).map(|n| (n % 251) as u8).collect::<Vec<_>>(),
+    )
+    .unwrap();
     farm.laptop("chmod 755 ./-a*");
-    farm.cli(&["cp", &format!("./{odd}"), "web-1:new/"]).ok();
-    farm.cli(&["cp", &format!("web-1:new/{odd}"), "back"]).ok();
+    farm.cli(&["cp", &format!("./{odd_name}"), "web-1:new/"]).ok();
+    farm.cli(&["cp", &format!("web-1:new/{odd_name}"), "back"]).ok();
     farm.cli(&["cp", "web-1:absent", "back"]).refused(1, &["no such file"]);
     farm.laptop("cmp ./-a* back; test -x back");
 
@@ -53,16 +56,16 @@ fn a_person_works_beside_the_agent_through_any_node() {
         "json",
     ]);
     let forward = Spawned::start("forward", &mut command, &farm.path("logs/forward"));
-    let told: serde_json::Value = eventually("its address", SOON, || serde_json::from_str(&forward.log()));
-    let mut client = TcpStream::connect(told["address"].as_str().unwrap()).unwrap();
+    let printed: serde_json::Value = eventually("its address", SOON, || serde_json::from_str(&forward.log()));
+    let mut client = TcpStream::connect(printed["address"].as_str().unwrap()).unwrap();
     client.write_all(b"question").unwrap();
     client.shutdown(Shutdown::Write).unwrap();
-    let (mut served, mut heard) = (server.accept().unwrap().0, String::new());
-    served.read_to_string(&mut heard).unwrap();
+    let (mut served, mut received) = (server.accept().unwrap().0, String::new());
+    served.read_to_string(&mut received).unwrap();
     served.write_all(b", answer").unwrap();
     drop(served);
-    client.read_to_string(&mut heard).unwrap();
-    assert_eq!(heard, "question, answer");
+    client.read_to_string(&mut received).unwrap();
+    assert_eq!(received, "question, answer");
 }
 
 #[test]

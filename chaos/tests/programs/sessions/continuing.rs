@@ -1,4 +1,5 @@
-//! Resume, move, fork and rewind.
+//! Tests of the ways to continue a session: `resume`, `move`, `fork` and `rewind`. Messages such as `run: ls` tell the model stub
+//! how to respond. The prefix `s1_` marks a test of rule S1 in docs/protocol.md: a session has at most one runner.
 
 use stratavore_chaos::farm::{Plan, text};
 use stratavore_chaos::ran::run;
@@ -6,11 +7,11 @@ use stratavore_chaos::sessions::{CLAUDE, SessionFarm};
 use stratavore_chaos::survival::either;
 
 #[test]
-fn s1_of_two_who_resume_at_once_one_is_told_and_moves_lose_and_double_no_line() {
+fn s1_one_of_two_simultaneous_resumes_is_refused_and_moves_keep_each_line_once() {
     let farm = SessionFarm::start(Plan::default().nodes(3), 2);
     farm.repository();
     let name = farm.chat(&[]);
-    // It is still empty: the program has no file to resume.
+    // The session has no message yet, so the program has no transcript to resume.
     farm.cli(&["kill", &text(&farm.session(&name), "id")[..8]]).ok();
     farm.cli(&["hosts", "cordon", "host-1"]).ok();
     farm.cli(&["resume", &name, "--host", "host-1"]).refused(6, &["cordoned"]);
@@ -88,18 +89,18 @@ fn forks_and_rewinds_go_back_to_a_turn_and_lose_nothing_of_the_present() {
 }
 
 #[test]
-fn a_finished_task_is_done_again_by_restart_and_told_more_by_resume() {
+fn restart_repeats_a_finished_task_and_resume_continues_it() {
     let farm = SessionFarm::start(Plan::default(), 1);
     farm.repository();
-    let rests = |turns: u32| {
+    let await_end = |turns: u32| {
         farm.await_session("web-1", "done", |session| session["closed"] == true && session["turns"] == turns)
     };
     drop(farm.launch("web", &["--from", "."], &[&CLAUDE[..], &["-p", "run: echo once >>count"]].concat()));
-    rests(1);
+    await_end(1);
     farm.cli(&["restart", "web-1"]).ok();
-    rests(2);
+    await_end(2);
     farm.cli(&["resume", "web-1", "-m", "run: echo more >>count"]).ok();
-    rests(3);
+    await_end(3);
     farm.cli(&["resume", "web-1"]).ok();
     farm.turn("web-1", "run: echo typed >>count");
     assert_eq!(farm.beside("web-1", "cat count"), "once\nonce\nmore\ntyped\n");
