@@ -124,7 +124,7 @@ impl EventLoop<'_> {
                 continue;
             };
             // Keep reading the dashboard's streams. They share a connection with the command, and unread data would block it.
-            let mut command = super::one(self.feed.app, command).boxed_local();
+            let mut command = super::dispatch(self.feed.app, command).boxed_local();
             let ended = loop {
                 tokio::select! {
                     ended = &mut command => break ended,
