@@ -46,7 +46,7 @@ pub fn check(state: &State) -> Vec<Violation> {
     host_rows_are_consistent(state, &mut found);
     covered_epochs_are_over(state, &mut found);
     nodes_support_the_cluster_version(state, &mut found);
-    let outlived = state.pending_questions().filter(|question| !question.has_its_epoch(state));
+    let outlived = state.pending_questions().filter(|question| !question.is_epoch_live(state));
     found.extend(outlived.map(|question| Violation(format!("question {} outlives its epoch", question.id))));
     found
 }

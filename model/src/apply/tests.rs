@@ -43,7 +43,7 @@ fn p23_a_panic_leaves_nothing_but_the_alarm() {
     let entry = Stamped { entry: &entry, time: entry.at };
     let (mut changes, mut counters) = (Changes::new(), Counters::default());
     let at = LogPosition { index: lab.index + 1, term: lab.term };
-    let outcome = guarded(&mut lab.state, &mut changes, at, entry, &mut counters, panicking);
+    let outcome = transact_catching_panics(&mut lab.state, &mut changes, at, entry, &mut counters, panicking);
     assert_eq!(outcome.reply.rejected().unwrap().code, Code::InternalError);
     assert!(matches!(&outcome.events[..], [event] if event.kind == EventKind::SystemAlert));
     // The only changes are the clock and the segment (the row that counts events) with the alert.

@@ -103,7 +103,7 @@ impl SetBudget {
                 known_project(state, &name.parse().map_err(bad_name)?).map(drop)
             }
             Some(("session", id)) => {
-                session::known(state, id.parse().map_err(|_| session::not_found(id))?).map(drop)
+                session::known_session(state, id.parse().map_err(|_| session::not_found(id))?).map(drop)
             }
             Some(("user", name)) => state.user(&name.parse().map_err(bad_name)?).map(drop).ok_or_else(|| {
                 let next = "`stratavore tokens --by person` names those who have spent something";
