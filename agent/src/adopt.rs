@@ -64,7 +64,7 @@ pub(crate) async fn adopt_all(
     registry: &Arc<Registry>,
     seen: Watermarks,
 ) -> io::Result<Adopted> {
-    launcher.recover_stray_shims(&registry.dir().runners());
+    launcher.take_back(&registry.dir().runners());
     let mut inventory = Inventory { seen: seen.index, ..Inventory::default() };
     let mut unacknowledged = Vec::new();
     for key in keys(registry.dir())? {
