@@ -47,7 +47,10 @@ def before_call(_context, case, **_kwargs):
         # The node sends requests to a channel's URL, so that is always the test's own receiver.
         body = case.body if isinstance(case.body, dict) else {}
         case.body, case.query, case.media_type = {**body, "url": receiver_url}, {}, "application/json"
-        if calls[key] % 2 == 0:
+        if calls[key] == 1:
+            # Random settings are nearly always refused, and the other operations need a channel that exists.
+            case.body = {"service": "slack", "url": receiver_url}
+        elif calls[key] % 2 == 0:
             case.body["service"] = "slack"
     elif rpc in {"RemoveUser", "RevokeToken", "SetRoles"}:
         for values in (case.path_parameters, case.query, case.body):
