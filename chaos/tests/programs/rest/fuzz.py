@@ -44,13 +44,10 @@ def before_call(_context, case, **_kwargs):
     rpc = operations[key].get("summary")
     calls[key] += 1
     if rpc == "AddChannel":
-        # The node sends requests to a channel's URL, so that is always the test's own receiver.
+        # A token may not add a channel. Should that check break, the node must call only the test's own receiver.
         body = case.body if isinstance(case.body, dict) else {}
         case.body, case.query, case.media_type = {**body, "url": receiver_url}, {}, "application/json"
-        if calls[key] == 1:
-            # Random settings are nearly always refused, and the other operations need a channel that exists.
-            case.body = {"service": "slack", "url": receiver_url}
-        elif calls[key] % 2 == 0:
+        if calls[key] % 2 == 0:
             case.body["service"] = "slack"
     elif rpc in {"RemoveUser", "RevokeToken", "SetRoles"}:
         for values in (case.path_parameters, case.query, case.body):
