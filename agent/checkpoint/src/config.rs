@@ -1,4 +1,5 @@
-//! Selects the part of a repository's configuration that is copied. It is an allowlist: any unknown key can hold a token or a command.
+//! Reads, filters and writes a repository's git configuration, for checkpoints and for local clones. Only keys on an allowlist
+//! are copied, because any unknown key can hold a token or a command.
 
 use crate::error::Result;
 use crate::git::{Git, quoted, records, text};
@@ -22,7 +23,7 @@ pub(crate) const LFS: [(&str, &str); 4] = [
     ("filter.lfs.required", "true"),
 ];
 
-/// `git` is a call of `config`.
+/// Lists all entries. `git` must be a prepared `git config` command.
 pub(crate) fn read(git: Git) -> Result<Config> {
     let output = git.args(["--list", "-z"]).run()?;
     let pair = |record: String| {
@@ -36,6 +37,7 @@ pub(crate) fn get<'a>(config: &'a Config, key: &str) -> Option<&'a str> {
     config.iter().rfind(|entry| entry.0 == key).map(|entry| entry.1.as_str())
 }
 
+/// Splits a key into section, subsection and name.
 fn parts(key: &str) -> (&str, Option<&str>, &str) {
     let (section, rest) = key.split_once('.').unwrap_or((key, ""));
     rest.rsplit_once('.').map_or((section, None, rest), |(middle, name)| (section, Some(middle), name))
@@ -47,7 +49,7 @@ fn is_harmless(key: &str) -> bool {
     HARMLESS.split(' ').any(|known| known == pattern)
 }
 
-/// For another machine, or from one.
+/// The entries that may cross between machines, in either direction: allowlisted keys, with logins removed from their URLs.
 pub(crate) fn for_other_machine(config: &Config) -> Config {
     let clean = |value: &str| text(&without_logins(value.as_bytes()));
     config
@@ -58,6 +60,8 @@ pub(crate) fn for_other_machine(config: &Config) -> Config {
 }
 
 /// For a clone on the same machine, which must reach its remotes as the source does.
+/// The entries for a clone on the same machine. These include credentials, since the clone must reach its remotes as the source
+/// does.
 pub(crate) fn staying(config: &Config) -> Config {
     let also = ["credential.", "http.", "url.", "core.sshcommand", "core.excludesfile"];
     let stays = |key: &str| is_harmless(key) || also.iter().any(|start| key.starts_with(start));
@@ -85,6 +89,7 @@ pub(crate) fn without_logins(content: &[u8]) -> Vec<u8> {
     clean
 }
 
+/// Formats the entries as a git configuration file.
 pub(crate) fn render<'a>(entries: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
     let quote = |value: &str| text(&quoted(value.as_bytes()));
     let (mut file, mut open) = (String::new(), None);

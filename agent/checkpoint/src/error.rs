@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// See the messages.
+/// Why an operation on a checkpoint failed. Each message names the cause and the next step.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("checkpoints need the program git, which is not on the PATH; install git 2.39 or newer")]
@@ -22,7 +22,7 @@ pub enum Error {
     Git { command: String, path: PathBuf, said: String },
     #[error("`git {command}` did not end in {}; look for a hung disk, or a pipe in place of a file", path.display())]
     Stuck { command: String, path: PathBuf },
-    /// [`crate::Vault::missing`] now names what is needed.
+    /// After this error, [`crate::Vault::missing`] lists the packs to fetch.
     #[error("pack {name} of the checkpoint is not on this machine, or came damaged; fetch it again")]
     MissingPack { name: String },
     #[error("the checkpoint cannot be used: {why}; use an earlier one")]
@@ -43,7 +43,7 @@ pub(crate) fn damaged(why: impl Into<String>) -> Error {
     Error::Damaged { why: why.into() }
 }
 
-/// Adds the path to an error of the system.
+/// Adds the path to an I/O error.
 pub(crate) trait At<T> {
     fn at(self, path: &Path) -> Result<T>;
 }

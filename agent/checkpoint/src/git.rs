@@ -1,4 +1,5 @@
-//! Runs git so that a repository's configuration starts no program and opens no connection.
+//! Runs the `git` program for the rest of this crate, and parses and builds its input and output. Every call overrides settings
+//! and environment so that a repository's configuration cannot start a program or open a connection.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -24,11 +25,12 @@ const OVERRIDES: [(&str, &str); 9] = [
     ("maintenance.auto", "false"),
 ];
 
-/// One call of git.
+/// A builder for one git command.
 pub(crate) struct Git {
     command: Command,
     name: String,
     dir: PathBuf,
+    /// How many configuration overrides are in the environment so far.
     settings: usize,
     limit: Duration,
     /// An exit code besides 0 that is not a failure.
@@ -36,11 +38,11 @@ pub(crate) struct Git {
 }
 
 impl Git {
-    /// `words` are separated by spaces.
+    /// `words` are git's arguments, separated by spaces.
     pub(crate) fn new(dir: &Path, words: &str) -> Self {
         let mut command = Command::new("git");
         command.args(words.split(' ')).current_dir(dir).env_clear();
-        // Without a home git gives up on a configuration that has a path with `~`.
+        // Without `HOME`, git fails on a configuration that has a path with `~`.
         command.env("HOME", std::env::var_os("HOME").unwrap_or_else(|| "/nonexistent".into()));
         command.envs(std::env::var_os("PATH").map(|path| ("PATH", path))).envs([
             ("GIT_CONFIG_GLOBAL", "/dev/null"),
@@ -49,7 +51,7 @@ impl Git {
             ("GIT_ATTR_NOSYSTEM", "1"),
             ("GIT_OPTIONAL_LOCKS", "0"),
             ("GIT_NO_LAZY_FETCH", "1"),
-            // For versions that do not know the one before.
+            // Also blocks fetching in versions of git that ignore `GIT_NO_LAZY_FETCH`.
             ("GIT_ALLOW_PROTOCOL", ""),
             ("GIT_NO_REPLACE_OBJECTS", "1"),
             ("GIT_TERMINAL_PROMPT", "0"),
@@ -62,7 +64,7 @@ impl Git {
         OVERRIDES.iter().fold(git, |git, (key, value)| git.set(key, value))
     }
 
-    /// With the configuration of the person on this machine: their ignore rules, filters and name.
+    /// Lets git read the configuration of the user on this machine: their ignore rules, filters and name.
     pub(crate) fn personal(mut self) -> Self {
         const KEPT: [&str; 5] = [
             "GIT_CONFIG_GLOBAL",
@@ -79,6 +81,7 @@ impl Git {
         self
     }
 
+    /// Overrides one configuration key.
     pub(crate) fn set(mut self, key: &str, value: impl AsRef<OsStr>) -> Self {
         let at = self.settings;
         self.settings += 1;
@@ -97,11 +100,12 @@ impl Git {
         self
     }
 
+    /// Treats this exit code as success too.
     pub(crate) fn accept(self, accepted: i32) -> Self {
         Self { accepted, ..self }
     }
 
-    /// For read-only calls: a pipe in place of a repository file would block them forever.
+    /// Shortens the timeout, for read-only calls. They would block forever if a file of the repository were a named pipe.
     pub(crate) fn brief(self) -> Self {
         Self { limit: Duration::from_mins(2), ..self }
     }
@@ -124,11 +128,12 @@ impl Git {
         Ok(text(self.run()?.trim_ascii_end()))
     }
 
-    /// For queries where git's exit code 1 means no.
+    /// Runs a query. Returns `None` if git prints nothing; exit code 1 means "not found" here and is not a failure.
     pub(crate) fn answer(self) -> Result<Option<String>> {
         Ok(Some(self.accept(1).line()?).filter(|line| !line.is_empty()))
     }
 
+    /// Runs git with `input` on stdin and returns its stdout.
     pub(crate) fn feed(self, input: &[u8]) -> Result<Vec<u8>> {
         let (dir, mut all) = (self.dir.clone(), Vec::new());
         self.stream(input, |output| output.read_to_end(&mut all).at(&dir))?;
@@ -154,7 +159,7 @@ impl Git {
         })
     }
 
-    /// For queries that depend on earlier replies.
+    /// Runs git and gives the closure its stdin and stdout, for queries that depend on earlier replies.
     pub(crate) fn talk<T>(
         self,
         talk: impl FnOnce(&mut dyn Write, &mut dyn BufRead) -> io::Result<T>,
@@ -209,6 +214,7 @@ impl Git {
     }
 }
 
+/// The last six lines of stderr, joined into one.
 fn last_words(stderr: impl Read) -> String {
     let mut lines = Vec::new();
     for line in BufReader::new(stderr).split(b'\n').map_while(io::Result::ok) {
@@ -226,7 +232,7 @@ pub(crate) fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// Short, and harmless on a terminal.
+/// The last `most` characters, with control characters replaced so that the text is safe to print.
 pub(crate) fn shown(bytes: &[u8], most: usize) -> String {
     let all: Vec<char> = text(bytes).chars().map(|c| if c.is_control() { '?' } else { c }).collect();
     let cut = all.len().saturating_sub(most);
@@ -241,16 +247,17 @@ pub(crate) fn bytes(path: &Path) -> &[u8] {
     path.as_os_str().as_bytes()
 }
 
-/// The parts of an output of `-z`.
+/// Splits the NUL-separated output that git prints with `-z`.
 pub(crate) fn records(output: &[u8]) -> impl Iterator<Item = &[u8]> {
     output.split(|byte| *byte == 0).filter(|record| !record.is_empty())
 }
 
+/// Splits `record` at the first byte that equals `at`.
 pub(crate) fn cut(record: &[u8], at: u8) -> Option<(&[u8], &[u8])> {
     record.iter().position(|byte| *byte == at).map(|at| (&record[..at], &record[at + 1..]))
 }
 
-/// An input in which `end` follows each item.
+/// Builds input for git: the items, each followed by the byte `end`.
 pub(crate) fn list(items: impl IntoIterator<Item = impl AsRef<[u8]>>, end: u8) -> Vec<u8> {
     let mut all = Vec::new();
     for item in items {
@@ -260,7 +267,7 @@ pub(crate) fn list(items: impl IntoIterator<Item = impl AsRef<[u8]>>, end: u8) -
     all
 }
 
-/// For where git reads lines; good for paths and for values of its configuration.
+/// Quotes a path or a configuration value for the places where git reads line by line.
 pub(crate) fn quoted(name: &[u8]) -> Vec<u8> {
     let mut all = vec![b'"'];
     for byte in name {
@@ -274,6 +281,7 @@ pub(crate) fn quoted(name: &[u8]) -> Vec<u8> {
     all
 }
 
+/// Whether `word` is a full SHA-1 or SHA-256 object id.
 pub(crate) fn is_id(word: &str) -> bool {
     matches!(word.len(), 40 | 64) && word.bytes().all(|byte| byte.is_ascii_hexdigit())
 }

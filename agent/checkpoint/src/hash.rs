@@ -1,4 +1,6 @@
-//! Turns files into blobs and trees, byte for byte: no filter or attribute is ever applied.
+//! Stores the files of a work tree as git blobs and trees while a checkpoint is taken. Files are stored byte for byte: no git
+//! filter or attribute is applied. The objects go into a [`Store`], a private git directory apart from the user's repository.
+//! Hashes are cached between checkpoints, and uncommitted files that contain a secret are left out.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::{self, File};
@@ -14,14 +16,14 @@ use crate::store::{Entry, Store};
 use crate::survey::{Found, Listing, Why, digest};
 use crate::{Progress, Step};
 
-/// The file in a store that remembers hashes.
+/// The name of the file, in the store's directory, that caches hashes.
 pub(crate) const MEMORY: &str = "hashes";
 
 /// Values that must not be stored.
 pub(crate) struct Secrets<'a>(Vec<&'a str>);
 
 impl<'a> Secrets<'a> {
-    /// A value like `1` or `true` appears in every other file.
+    /// Ignores values under 8 bytes: one like `1` or `true` would match a great many files.
     pub(crate) fn new(values: &'a [String]) -> Self {
         Self(values.iter().map(|value| value.trim()).filter(|value| value.len() >= 8).collect())
     }
@@ -37,6 +39,7 @@ impl<'a> Secrets<'a> {
         }
     }
 
+    /// Replaces each secret in `content` with `[secret]`.
     pub(crate) fn blank(&self, content: &[u8]) -> Vec<u8> {
         self.0.iter().fold(text(content), |content, secret| content.replace(secret, "[secret]")).into()
     }
@@ -59,13 +62,16 @@ pub(crate) struct Hasher<'a> {
     store: &'a Store,
     secrets: &'a Secrets<'a>,
     progress: Progress<'a>,
-    /// By the stamp of a file or the digest of a tree's listing.
+    /// The cached object ids. The key is a file's stamp (a digest of its path, times, inode and size) or the digest of a tree's
+    /// listing.
     remembered: HashMap<u64, String>,
+    /// The new content of the cache file.
     next: Vec<u8>,
-    /// Blobs that the checkpoint has anyway, as objects of git-lfs.
+    /// Blobs that the checkpoint already contains as git-lfs objects. The size limit does not apply to them.
     pub(crate) lfs: HashSet<String>,
 }
 
+/// The result of sending one file to `git fast-import`.
 enum Sent {
     Whole,
     Shrunk,
@@ -84,7 +90,8 @@ impl<'a> Hasher<'a> {
     }
 
     pub(crate) fn save(self) -> Result<()> {
-        // Renaming over a file makes ext4 write it out at once, and losing this one costs only time.
+        // The old cache is removed first, because ext4 flushes a file at once when it is renamed over another. Losing the cache
+        // only costs time.
         fs::remove_file(self.store.dir.join(MEMORY)).ok();
         self.store.write(MEMORY, &self.next)
     }
@@ -137,7 +144,7 @@ impl<'a> Hasher<'a> {
         file.committed.as_ref().is_some_and(|(_, id)| *id == file.id) || self.lfs.contains(&file.id)
     }
 
-    /// Hashes without storing: most files are as they were committed.
+    /// Hashes the files without storing them, since most still have their committed content.
     fn compare(&self, root: &Path, files: &mut [&mut Found]) -> Result<()> {
         let (mut done, mut batch) = (0, files.len());
         while done < files.len() {
@@ -156,14 +163,16 @@ impl<'a> Hasher<'a> {
                 },
             )?;
             if done < end {
-                // Git ends at a file that has vanished. Many may have: the rest of this batch is left to `import`.
+                // Git exits at a file that has vanished. Many more may have, so the next 256 files are skipped and left to
+                // `import`.
                 (done, batch) = (end.min(done + 256), 256);
             }
         }
         Ok(())
     }
 
-    /// We read the files ourselves, so the bytes that are searched for secrets are those that are stored.
+    /// Stores the files. This process reads them instead of git, so that the bytes searched for secrets are exactly the bytes
+    /// stored.
     fn import(&self, root: &Path, files: &mut [&mut Found], limit: u64) -> Result<Vec<Sent>> {
         if files.is_empty() {
             return Ok(Vec::new());
@@ -212,7 +221,7 @@ impl<'a> Hasher<'a> {
         };
         write!(to, "blob\nmark :{mark}\ndata {size}\n")?;
         let (copied, secret) = self.secrets.copy(&mut content.take(size), to)?;
-        // Git was promised `size` bytes, and takes one line end after them.
+        // Git expects `size` bytes and a newline, so a file that has shrunk is padded.
         io::copy(&mut io::repeat(b'\n').take(size - copied + 1), to)?;
         Ok(match (secret, copied < size) {
             (true, _) => Sent::Refused(Why::Secret),
@@ -221,7 +230,7 @@ impl<'a> Hasher<'a> {
         })
     }
 
-    /// The tree of these entries, which are sorted by path.
+    /// Writes the git tree of these entries, which must be sorted by path, and returns its id.
     pub(crate) fn tree(&mut self, entries: &[Entry]) -> Result<String> {
         self.store
             .git("mktree -z --batch --missing")
@@ -269,7 +278,8 @@ impl<'a> Hasher<'a> {
     }
 }
 
-/// Size and content; of a link its target. It may have become a link or a pipe since it was listed.
+/// Opens a file and returns its size and content; a symlink's content is its target. Follows no link and never blocks, since the
+/// file may have been replaced by a symlink or a pipe after it was listed.
 pub(crate) fn open(root: &Path, file: &Found) -> io::Result<(u64, Box<dyn Read>)> {
     let full = root.join(path(&file.path));
     if file.kind == LINK {
@@ -281,6 +291,7 @@ pub(crate) fn open(root: &Path, file: &Found) -> io::Result<(u64, Box<dyn Read>)
     Ok((opened.metadata()?.len(), Box::new(opened)))
 }
 
+/// Calls `progress`, at most about 200 times for the whole job.
 pub(crate) fn report(progress: Progress<'_>, what: &'static str, done: usize, total: usize) {
     if done == total || done.is_multiple_of(total / 200 + 1) {
         progress(Step { what, done: done as u64, total: total as u64 });

@@ -1,4 +1,6 @@
-//! Shared packs: selects the project's packs that a tree can use, and builds a new one for the objects they lack.
+//! Chooses and builds shared packs while a checkpoint is taken. A shared pack is a git pack with a repository's committed
+//! history, stored once for all sessions of a project; a [`History`] describes one. This file selects the existing shared packs
+//! that a work tree can use, and builds a new one for the objects that they lack.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -7,10 +9,10 @@ use crate::git::{list, text};
 use crate::store::Store;
 use crate::{History, Pack, Reach, pack};
 
-/// How many shared packs a new one builds on.
+/// The most shared packs that a new one may depend on.
 const NEEDS_MAX: usize = 15;
 
-/// What some packs are known to hold.
+/// A set of shared packs, and the commits and git-lfs objects that they are known to contain.
 #[derive(Default)]
 pub(crate) struct Held {
     pub(crate) packs: Vec<Pack>,
@@ -18,7 +20,8 @@ pub(crate) struct Held {
     pub(crate) lfs: BTreeSet<String>,
 }
 
-/// The tips whose history has everything that `wanted` would reach from them. Tips of a shallow clone are no use to a full one.
+/// The tips in `reaches` whose stored history is complete enough for `wanted`, sorted. For example, tips stored from a shallow
+/// clone do not count for a full clone.
 pub(crate) fn known<'a>(reaches: impl IntoIterator<Item = &'a Reach>, wanted: &Reach) -> Vec<String> {
     let serves = |reach: &&Reach| {
         (wanted.partial || !reach.partial)
@@ -46,7 +49,7 @@ impl Held {
         self.lfs.extend(history.lfs.iter().cloned());
     }
 
-    /// Those of the project's histories that have something of `wanted` or `lfs`.
+    /// Selects those of the project's shared packs that contain part of `wanted` or `lfs`.
     pub(crate) fn choose(
         store: &Store,
         histories: &[History],
@@ -85,7 +88,7 @@ impl Held {
         Ok(held)
     }
 
-    /// Packs the missing objects, if any. `lfs` is sorted.
+    /// Builds a shared pack with the objects that the selected packs lack, if there are any. `lfs` must be sorted.
     pub(crate) fn complete(
         &mut self,
         store: &Store,
@@ -98,7 +101,8 @@ impl Held {
             let known = known(&self.reaches, reach);
             if let Some(rest) = beyond(reach, &known) {
                 store.enumerate(&rest, &known, &listing)?;
-                // A clone that is behind has none of the tips, but some of these.
+                // Also record some ancestors as tips, at doubling distances. An older clone has none of the real tips, but can
+                // match these.
                 let recent = text(&store.walk(store.git("rev-list --max-count=4096"), &rest, &known)?);
                 let marks = recent.lines().zip(1_usize..).filter(|(_, age)| age.is_power_of_two());
                 reach.tips.extend(marks.map(|(id, _)| id).chain(recent.lines().last()).map(str::to_owned));

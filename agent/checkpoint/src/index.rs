@@ -1,5 +1,5 @@
-//! Represents a repository's index as its difference from HEAD. The file itself is megabytes of inode numbers and times, which mean
-//! nothing elsewhere and differ in every clone.
+//! Reads a git repository's index for a checkpoint, and recreates it on restore. The index is stored as its difference from HEAD,
+//! because the index file is megabytes of inode numbers and times, which differ in every clone and mean nothing elsewhere.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::ErrorKind;
@@ -12,20 +12,23 @@ use crate::manifest::{Raw, SUBMODULE};
 use crate::repository::Repository;
 use crate::store::{Entry, Store};
 
-/// Every path of an index, with kind and hash if HEAD has it.
+/// Every path of an index, with its git file mode and object id if HEAD has the path.
 pub(crate) type Tracked = HashMap<Vec<u8>, Option<(u32, String)>>;
 
-/// Kind, hash and stage.
+/// One index entry of a path: git file mode, object id and merge stage.
 type Version = (u32, String, u8);
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Index {
-    /// No version: removed. Several: a conflict.
+    /// The paths that differ from HEAD. An empty list means that the path was removed; several entries mean a conflict.
     pub(crate) staged: BTreeMap<Raw, Vec<Version>>,
     /// The conflicts that `git checkout -m` can bring back.
     resolved: BTreeMap<Raw, Vec<Version>>,
+    /// Paths added with `git add --intent-to-add`.
     intended: BTreeSet<Raw>,
+    /// Paths with the `assume-unchanged` flag.
     assumed: BTreeSet<Raw>,
+    /// Paths with the `skip-worktree` flag.
     pub(crate) skipped: BTreeSet<Raw>,
 }
 
@@ -38,11 +41,12 @@ fn version(record: &[u8]) -> Option<(&[u8], Version)> {
     ))
 }
 
-/// The line of a raw diff for each path.
+/// Maps each path in the output of a raw diff to its status line.
 fn differences(output: &[u8]) -> HashMap<&[u8], &[u8]> {
     records(output).skip(1).step_by(2).zip(records(output).step_by(2)).collect()
 }
 
+/// The old mode and object id in a status line of a raw diff; `None` for an added file.
 fn before(line: &[u8]) -> Option<(u32, String)> {
     let line = text(line.get(1..)?);
     let mut words = line.split(' ');
@@ -55,7 +59,7 @@ impl Index {
         head: Option<&str>,
         store: &Store,
     ) -> Result<(Self, Tracked)> {
-        // A copy, since all queries must see the same state.
+        // Work on a copy of the index, since all queries must see the same state.
         let (file, copy) = (repository.git_dir.join("index"), store.temporary(b"")?);
         match if file.is_file() { std::fs::copy(&file, &copy) } else { Err(ErrorKind::NotFound.into()) } {
             Err(error) if error.kind() == ErrorKind::NotFound => std::fs::remove_file(&copy).at(&copy)?,
@@ -99,7 +103,8 @@ impl Index {
                 tracked.insert(path.into(), Some((version.0, version.1)));
             }
         }
-        // `git add -N` looks like an empty file, whose hash begins so in the two formats.
+        // A path added with `git add -N` looks like an empty file. These are the prefixes of the empty blob's id in SHA-1 and
+        // SHA-256.
         if index.blobs().any(|blob| blob.id.starts_with("e69de29b") || blob.id.starts_with("473a0f4c")) {
             let output = diff("--ita-invisible-in-index")?;
             let real = differences(&output);
@@ -110,7 +115,7 @@ impl Index {
         Ok((index, tracked))
     }
 
-    /// The objects that it needs besides those of HEAD.
+    /// The blobs that the index needs besides those of HEAD.
     pub(crate) fn blobs(&self) -> impl Iterator<Item = Entry> {
         self.staged.iter().chain(&self.resolved).flat_map(|(path, versions)| {
             let blobs = versions.iter().filter(|version| version.0 != SUBMODULE);
@@ -125,7 +130,7 @@ impl Index {
         self.skipped.remove(path);
     }
 
-    /// Into a repository that we have just made, whose files are in place.
+    /// Writes the index into a newly created repository whose work tree files are already in place.
     pub(crate) fn write(&self, repository: &Repository, head: Option<&str>) -> Result<()> {
         let git = |words| repository.git(words).set("core.sparseCheckout", "false");
         let feed =
@@ -144,7 +149,8 @@ impl Index {
             git("read-tree").args([head]).run()?;
         }
         if !self.resolved.is_empty() {
-            // Git remembers a conflict when it is replaced, so each is staged once more.
+            // Git records resolve-undo data only when a conflict is replaced. So stage each conflict again, then put the old
+            // entry back.
             let mut back: BTreeMap<_, _> =
                 self.resolved.keys().map(|path| (path.clone(), Vec::new())).collect();
             for (path, version) in records(&git("ls-files -z --stage").run()?).filter_map(version) {
@@ -161,7 +167,8 @@ impl Index {
         feed("add -N -f --pathspec-from-file=- --pathspec-file-nul", list(intended, 0))?;
         feed("update-index -z --assume-unchanged --stdin", list(&self.assumed, 0))?;
         feed("update-index -z --skip-worktree --stdin", list(&self.skipped, 0))?;
-        // Else `git merge --abort` takes every file for changed. If it fails, the next `git status` does the same.
+        // Without a refresh, `git merge --abort` treats every file as changed. A failure is harmless: the next `git status`
+        // refreshes too.
         git("update-index -q --unmerged --ignore-submodules --refresh").run().ok();
         Ok(())
     }

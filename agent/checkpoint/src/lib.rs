@@ -1,12 +1,16 @@
-//! Checkpoints of a work tree, its git state and an agent's files, kept as git objects beside the person's repository.
-//! Synchronous; drives the `git` program and knows no network. See `docs/checkpoints.md`.
+//! Takes, restores, compares and pulls checkpoints. A checkpoint is the state of a session at one moment: its work tree, the git
+//! state of the repositories in it, and the agent program's own files. It is kept as git objects in a [`Vault`], a private
+//! directory apart from the user's repository, and travels as git packs, which the caller stores on the cluster. The crate is
+//! synchronous, runs the `git` program and uses no network. See `docs/checkpoints.md`. These are the main steps:
 //!
 //! ```text
 //! survey (which files) + state (of each repository) -> hash -> one commit -> history, pack -> packs
 //! packs -> vault -> restore, rewind, diff, pull
 //! ```
 //!
-//! The commit has no parent. Its tree holds `tree/`, `agent/`, `lfs/N/`, `foreign/N` and `manifest`.
+//! Each checkpoint is one commit without a parent. Its tree holds `tree/` (the work tree), `agent/` (the agent program's files),
+//! `manifest` (all metadata) and, for the Nth repository, `lfs/N/` (git-lfs objects) and `foreign/N` (a pack of its objects, if
+//! it uses another hash function than the checkpoint).
 
 mod config;
 mod error;
@@ -39,10 +43,10 @@ pub use texts::ChangedText;
 pub use vault::Vault;
 pub use worktree::{branch, worktree};
 
-/// A larger file is taken only if the repository has its content anyway.
+/// A larger file enters a checkpoint only if the repository already has its content.
 pub const FILE_BYTES_MAX: u64 = 50_000_000;
 
-/// Called on the caller's thread.
+/// A progress callback. It is called on the caller's thread.
 pub type Progress<'a> = &'a dyn Fn(Step);
 
 /// How far a long job is, in files.
@@ -59,13 +63,13 @@ pub struct Pack {
     /// The checksum with which the file ends and which covers all bytes before it: 40 or 64 hex digits.
     pub name: String,
     pub bytes: u64,
-    /// History, stored once for the project.
+    /// Whether the pack holds committed history that all sessions of the project share.
     pub shared: bool,
     /// Set by the caller, to tell stored copies of the same bytes apart; 0 in a new pack.
     pub copy: u64,
 }
 
-/// Describes a shared pack. Grows with the refs of the repository.
+/// Describes the contents of a shared pack. The description grows with the number of refs in the repository.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct History {
     pub pack: Pack,
@@ -83,7 +87,7 @@ pub struct Reach {
     pub tips: Vec<String>,
     /// Commits whose parents do not count, sorted.
     pub shallow: Vec<String>,
-    /// Of a partial clone: any tree or blob may be absent.
+    /// Whether the repository is a partial clone, in which any tree or blob may be absent.
     pub partial: bool,
 }
 
@@ -96,41 +100,46 @@ pub struct Checkpoint {
     pub tree: String,
     /// Everything that a restore needs, in order.
     pub packs: Vec<Pack>,
-    /// Against the first checkpoint of this line.
+    /// How many files differ from the session's first checkpoint.
     pub files_changed: u32,
-    /// At most 20, the most unexpected first.
+    /// Descriptions of at most 20 paths that were left out, the most unexpected first.
     pub left_out: Vec<String>,
     /// How many things were left out although git does not ignore them. Unless 0, removing the tree loses work.
     pub unsaved: u32,
     pub line: Line,
 }
 
-/// State that a checkpoint passes to the next. Opaque outside this crate.
+/// State that each checkpoint of a session passes to the next. Opaque outside this crate.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Line {
-    /// The work tree against which changes are counted, and how many there were before it.
+    /// The git tree against which changed files are counted.
     origin: String,
+    /// How many files had changed before `origin`.
     changed_before: u32,
-    /// The last checkpoint that built on no other, and how many of the packs are its own.
+    /// The commit of the last checkpoint that built on no other.
     floor: String,
+    /// How many of the first entries of `Checkpoint::packs` belong to `floor`.
     floor_packs: usize,
-    /// A repository with these commits needs no shared pack for the work tree and HEAD. None: there is no such short list.
+    /// A repository that has these commits needs no shared pack for the work tree and HEAD. `None` if no short list of commits
+    /// suffices.
     anchors: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     within: Option<manifest::Within>,
 }
 
-/// What [`Vault::take`] is asked for.
+/// The arguments of [`Vault::take`].
 #[derive(Clone, Copy)]
 pub struct Take<'a> {
     pub tree: &'a Path,
     pub agent_dir: Option<&'a Path>,
     /// Files or folders relative to `agent_dir`; they may be missing.
     pub agent_files: &'a [PathBuf],
-    /// A checkpoint that the store has and retains.
+    /// The checkpoint to build on. The cluster must have stored it, and must keep it.
     pub base: Option<&'a Checkpoint>,
+    /// The previous checkpoint. No new one is made if nothing differs from it.
     pub last: Option<&'a Checkpoint>,
+    /// The shared packs that the project already has.
     pub histories: &'a [History],
     /// An uncommitted file that holds one of these values is left out. Values under 8 bytes do not count.
     pub secrets: &'a [String],

@@ -1,4 +1,5 @@
-//! The manifest: everything in a checkpoint besides file contents.
+//! The manifest: the JSON file in a checkpoint's commit that holds everything besides file contents, such as git state,
+//! permissions and empty directories.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -11,7 +12,7 @@ use crate::survey::Found;
 
 pub(crate) const VERSION: u32 = 1;
 
-/// Bytes, one character each in JSON: names of files need not be UTF-8.
+/// Bytes that are written to JSON as one character each, since file names need not be UTF-8.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
 pub(crate) struct Raw(pub(crate) Vec<u8>);
@@ -51,13 +52,13 @@ pub(crate) struct Within {
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     pub(crate) version: u32,
-    /// Outer ones first.
+    /// The repositories in the work tree, outer ones before nested ones.
     pub(crate) repositories: Vec<State>,
     pub(crate) tree: Shape,
     pub(crate) agent: Shape,
     /// Files that are ignored but included anyway: they must not enter any commit.
     pub(crate) carried: BTreeSet<Raw>,
-    /// Files whose content was not taken. The tree has the committed one, if there is any.
+    /// Files whose current content was left out. The checkpoint has their committed content, if there is any.
     pub(crate) withheld: BTreeSet<Raw>,
 }
 
@@ -69,7 +70,7 @@ impl Manifest {
             return Err(damaged("another version of Stratavore made it"));
         }
         for state in &manifest.repositories {
-            // They become arguments of git.
+            // These ids become arguments of git, so they must not look like options.
             if !state.reach.tips.iter().chain(&state.reach.shallow).chain(&state.head).all(|id| is_id(id)) {
                 return Err(damaged("its manifest names an object by something that is no hash"));
             }
@@ -81,10 +82,12 @@ impl Manifest {
 /// The metadata that git's trees do not store.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Shape {
-    /// Permissions of most files, programs and directories: under another umask all would be exceptions.
+    /// The most common permissions of plain files, executables and directories. With fixed defaults, every path would be an
+    /// exception under another umask.
     usual: [u32; 3],
+    /// The permissions of all paths that differ from `usual`.
     unusual: BTreeMap<Raw, u32>,
-    /// Directories without a file that was taken.
+    /// Directories that contain no file of the checkpoint.
     pub(crate) empty: BTreeSet<Raw>,
 }
 
@@ -116,7 +119,7 @@ impl Shape {
         shape
     }
 
-    /// For files that only pass through.
+    /// Default permissions, for files whose own permissions do not matter.
     pub(crate) fn plain() -> Self {
         Self::of(&[], &[])
     }

@@ -1,4 +1,6 @@
-//! Builds a session's own packs: the objects that a checkpoint has and the store lacks, as deltas against stored objects.
+//! Writes the git packs of a checkpoint. A session's own pack holds the objects that the checkpoint has and the cluster has not
+//! stored yet, as deltas against stored objects. A shared pack holds committed history for all sessions of a project. [`Store`]
+//! is the private git directory on this machine from which packs are made.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs::File;
@@ -15,7 +17,9 @@ use crate::state::State;
 use crate::store::{Format, Store};
 use crate::{Checkpoint, Pack, Reach};
 
+/// The most packs of its own that a checkpoint may need.
 const OWN_MAX: usize = 32;
+/// The most commits that [`anchors`] returns.
 const ANCHORS_MAX: usize = 16;
 
 /// The checkpoint that a new one builds on.
@@ -26,7 +30,8 @@ pub(crate) struct Ground {
 }
 
 impl Ground {
-    /// `base`, or the first checkpoint of its line if `base` has too many packs. None if that one is not available locally.
+    /// Builds on `base` or, if that has too many packs, on the last checkpoint that built on no other. `None` if the chosen
+    /// checkpoint is not on this machine.
     pub(crate) fn of(store: &Store, base: &Checkpoint) -> Option<Self> {
         let (commit, packs) = if base.packs.iter().filter(|pack| !pack.shared).count() < OWN_MAX {
             (&base.commit, &base.packs[..])
@@ -40,11 +45,11 @@ impl Ground {
 }
 
 pub(crate) fn location(vault: &Path, name: &str) -> PathBuf {
-    // The name may come from another machine.
+    // The name may come from another machine, so it must not be able to leave the directory.
     vault.join("packs").join(format!("{}.pack", name.replace(|c: char| !c.is_ascii_alphanumeric(), "_")))
 }
 
-/// The checksum at its end, and its length.
+/// Returns a pack's name, which is the checksum at its end, and its length.
 pub(crate) fn identify(file: &Path, format: Format) -> io::Result<(String, u64)> {
     let file = File::open(file)?;
     let (length, mut end) = (file.metadata()?.len(), vec![0; format.digits() / 2]);
@@ -53,6 +58,7 @@ pub(crate) fn identify(file: &Path, format: Format) -> io::Result<(String, u64)>
     Ok((end.iter().map(|byte| format!("{byte:02x}")).collect(), length))
 }
 
+/// Packs the objects that the file `listing` names.
 pub(crate) fn write(store: &Store, listing: &Path, shared: bool) -> Result<Pack> {
     let file = store.temporary(b"")?;
     let git = store.git("pack-objects -q --stdout --delta-base-offset").reading(listing)?.appending(&file)?;
@@ -75,6 +81,7 @@ pub(crate) fn write(store: &Store, listing: &Path, shared: bool) -> Result<Pack>
     Ok(Pack { name, bytes, shared, copy: 0 })
 }
 
+/// Writes the session's own pack: the objects of `commit` and `states` that are neither in `ground` nor in the shared packs.
 pub(crate) fn own(
     store: &Store,
     commit: &str,
@@ -83,7 +90,7 @@ pub(crate) fn own(
     held: &Held,
 ) -> Result<Pack> {
     let before: Vec<_> = ground.iter().map(|ground| format!("{}^{{tree}}", ground.commit)).collect();
-    // Trees in the store, in which git looks for an older version under the same name.
+    // Stored trees in which git looks for an older version of each file, as the base of a delta.
     let mut similar = before.clone();
     similar.extend(ground.map(|ground| format!("{}:tree", ground.commit)));
     let mut elsewhere: Vec<_> = before.iter().chain(&held.lfs).cloned().collect();
@@ -117,7 +124,7 @@ pub(crate) fn own(
         });
     }
     let similar = store.existing(&similar, None)?.into_iter().map(|id| format!("-{id}").into_bytes());
-    // A name is only a hint, and git reads lines of a limited length.
+    // A path is only a hint for finding deltas, and git limits the length of a line, so long paths are dropped.
     let hints = objects
         .into_iter()
         .map(|line| if line.len() > 1000 { line[..store.format.digits()].to_vec() } else { line });
@@ -128,7 +135,8 @@ fn lines(output: &[u8]) -> impl Iterator<Item = &[u8]> {
     output.split(|byte| *byte == b'\n').filter(|line| !line.is_empty())
 }
 
-/// `earlier`, plus the commits of the shared packs that these repositories build on.
+/// Returns `earlier` plus the commits in shared packs that these repositories build on. A clone that has all these commits need
+/// not fetch the shared packs. `None` if the list is too long, or the packs hold git-lfs objects.
 pub(crate) fn anchors(
     store: &Store,
     states: &[State],

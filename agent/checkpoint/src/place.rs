@@ -1,4 +1,5 @@
-//! Writes files whose names came from elsewhere: below one directory, never through a link, never into a `.git`.
+//! Writes the files of a checkpoint to disk. Their paths come from another machine and are not trusted: every file is written
+//! below one root directory, never through a symlink, and never into a `.git`.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
@@ -23,7 +24,7 @@ pub(crate) fn is_allowed(name: &[u8]) -> bool {
     })
 }
 
-/// The directories above, the nearest first.
+/// The ancestor directories of a path, the nearest first.
 pub(crate) fn parents(name: &[u8]) -> impl DoubleEndedIterator<Item = &[u8]> {
     (0..name.len()).rev().filter(|at| name[*at] == b'/').map(|at| &name[..at])
 }
@@ -36,10 +37,12 @@ pub(crate) fn check(name: &[u8]) -> Result<()> {
     }
 }
 
+/// Creates files and directories below `root`.
 pub(crate) struct Place {
     root: PathBuf,
     /// Known to be real directories. No file or link can replace a directory, so they stay directories.
     directories: BTreeSet<Vec<u8>>,
+    /// The directories that this writer has created.
     made: Vec<Vec<u8>>,
     replaces: bool,
 }
@@ -76,7 +79,7 @@ impl Place {
         Ok(())
     }
 
-    /// The top of a repository, by its prefix.
+    /// Creates and returns the top directory of the repository at `prefix`.
     pub(crate) fn top(&mut self, prefix: &[u8]) -> Result<PathBuf> {
         if !prefix.is_empty() {
             self.directory(prefix.strip_suffix(b"/").unwrap_or(prefix))?;
@@ -128,7 +131,7 @@ impl Place {
         shape.empty.iter().try_for_each(|name| self.directory(&name.0))
     }
 
-    /// Gives the new directories their permissions: last, since these may forbid writing.
+    /// Gives the new directories their permissions. This comes last, since the permissions may forbid writing.
     pub(crate) fn finish(self, shape: &Shape) -> Result<()> {
         self.made.iter().rev().try_for_each(|name| {
             let full = self.root.join(path(name));
@@ -137,7 +140,7 @@ impl Place {
     }
 }
 
-/// Lets `build` fill a directory beside `dest`, which then takes its place.
+/// Lets `build` fill a temporary directory beside `dest`, and then renames it to `dest`, which must be absent or empty.
 pub(crate) fn atomically(dest: &Path, build: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
     let dest = dest.canonicalize().or_else(|_| std::path::absolute(dest)).at(dest)?;
     let free = fs::read_dir(&dest).map_or_else(|_| !dest.exists(), |mut entries| entries.next().is_none());

@@ -1,4 +1,5 @@
-//! Brings a checkpoint into a person's repository as a branch. The configuration in the checkpoint is never read here.
+//! Implements `stratavore pull`: turns a checkpoint (a session's files and git state at one moment) into a branch in the user's
+//! own repository. The git configuration in the checkpoint is not trusted, and is never read here.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,7 +17,8 @@ use crate::store::{Entry, Store, entries};
 use crate::vault::{Need, local};
 use crate::{Checkpoint, Progress, Pulled, Reach, Vault, config};
 
-/// Refs that remember where we put each branch, to tell our commits from the person's.
+/// Refs under this prefix record the commit that each branch was last pulled to, so that a later pull can detect the user's own
+/// commits.
 pub(crate) const PULLED: &str = "refs/stratavore/pulled/";
 
 struct Pull<'a> {
@@ -32,7 +34,8 @@ struct Pull<'a> {
 type Files = BTreeMap<Vec<u8>, Entry>;
 
 impl Vault {
-    /// The session's commits, and one more for what it has not committed. Touches no file, index or HEAD.
+    /// Sets `branch` to the session's commits, plus one commit for its uncommitted work. Changes no work tree file, index or
+    /// HEAD.
     pub fn pull(
         &self,
         checkpoint: &Checkpoint,
@@ -64,7 +67,7 @@ impl Pull<'_> {
         self.manifest.repositories.iter().enumerate().find(|(_, state)| state.prefix.0 == prefix)
     }
 
-    /// The commit in `local` for the part of the tree below `prefix`.
+    /// Creates the commit in `local` for the part of the work tree below `prefix`, and returns its id.
     fn commit(&self, local: &Repository, prefix: &[u8], notes: &mut Vec<String>) -> Result<String> {
         let within = self.checkpoint.line.within.as_ref().filter(|_| prefix.is_empty());
         let state = self.state(prefix).filter(|_| within.is_none());
@@ -83,7 +86,7 @@ impl Pull<'_> {
         let mut new: Files =
             self.files.iter().filter_map(moved).map(|entry| (entry.path.clone(), entry)).collect();
         if within.is_some() {
-            // The session has not seen the rules above its directory.
+            // The session ran in a subdirectory, so it has not applied the ignore rules of the directories above.
             let added =
                 new.keys().filter(|name| !old.contains_key(*name)).map(|name| [b"./", &name[..]].concat());
             let ignored =
@@ -98,7 +101,7 @@ impl Pull<'_> {
             link.id = self.submodule(local, &link, &[prefix, inner, b"/"].concat(), notes)?;
             new.entry(name).or_insert(link);
         }
-        // Absent from the checkpoint, but not deleted.
+        // Some files are absent from the checkpoint although the session did not delete them. The branch keeps those.
         let stays = |name: &[u8]| {
             let Some(inner) = name.strip_prefix(below) else { return true };
             let full = [prefix, inner].concat();
@@ -117,7 +120,7 @@ impl Pull<'_> {
         self.commit_tree(local, &tree, parent)
     }
 
-    /// Copies the session's commits and returns the last.
+    /// Copies the session's commits into `local`, and returns the session's HEAD.
     fn transfer(&self, local: &Repository, number: usize, state: &State) -> Result<Option<String>> {
         if state.lfs {
             copy_lfs(&self.store, self.checkpoint, number, local)?;
@@ -139,7 +142,7 @@ impl Pull<'_> {
         store.export(&reach, &known, &objects)?;
         let ends = store.existing(new_ends, Some(&objects))?;
         if !ends.is_empty() {
-            // Else git would look for the parents of these commits, and call the repository broken.
+            // Mark these commits as shallow. Otherwise git would look for their parents and report the repository as broken.
             let file = local.common_dir.join("shallow");
             let opened = fs::File::options().create(true).append(true).open(&file);
             opened.and_then(|mut file| file.write_all(&list(ends, b'\n'))).at(&file)?;
@@ -147,7 +150,8 @@ impl Pull<'_> {
         Ok(Some(head.clone()))
     }
 
-    /// Work in a submodule becomes a branch of the same name there.
+    /// Pulls the work in a submodule to a branch of the same name there. Returns the commit that the outer repository should
+    /// point to.
     fn submodule(
         &self,
         local: &Repository,
@@ -170,7 +174,8 @@ impl Pull<'_> {
         Ok(commit)
     }
 
-    /// The tree of `parent` with changes. Only `files` are laid out: git finds other `.gitattributes` in the index.
+    /// Writes the tree of `parent` with `direct` (records for `update-index --index-info`) and `files` applied. Only `files` are
+    /// written to a temporary work tree; git finds the other `.gitattributes` files in the index.
     fn tree(
         &self,
         local: &Repository,
@@ -187,7 +192,7 @@ impl Pull<'_> {
         let git = |words| {
             let git =
                 local.git_in(&dir, words).personal().env("GIT_INDEX_FILE", scratch.path().join("index"));
-            // In every call: any command that writes the index may run filters on files modified in the same second.
+            // Every call needs the filters: any command that writes the index may run them on files modified in the same second.
             with_filters(git, local, &theirs, lfs)
                 .set("core.sparseCheckout", "false")
                 .set("core.safecrlf", "false")
@@ -249,7 +254,7 @@ impl Pull<'_> {
     }
 }
 
-/// Those of the session's index.
+/// The submodules in the session's index.
 fn submodules(committed: &Files, state: Option<&State>) -> Files {
     let links = committed.values().filter(|entry| entry.kind == SUBMODULE);
     let mut links: Files = links.map(|entry| (entry.path.clone(), entry.clone())).collect();
@@ -262,11 +267,11 @@ fn submodules(committed: &Files, state: Option<&State>) -> Files {
     links
 }
 
-/// A filter like `./tools/clean` must be the person's file, not the session's: each runs in the person's tree.
+/// Makes the user's clean filters run in the user's own work tree. A filter like `./tools/clean` must not run the session's file.
 fn with_filters(mut git: Git, local: &Repository, theirs: &config::Config, lfs: bool) -> Git {
     for (key, command) in theirs {
         if key.starts_with("filter.") && (key.ends_with(".clean") || key.ends_with(".process")) {
-            // Git-lfs looks at the file itself, so it has to stay beside it.
+            // Git-lfs opens the filtered file itself, so it must stay in the temporary work tree.
             let stays = command.is_empty() || command.starts_with("git-lfs ");
             let enter = "cd \"$STRATAVORE_TOP\" || exit; export GIT_WORK_TREE=\"$PWD\"; ";
             git = git.set(key, [if stays { "" } else { enter }, command].concat());

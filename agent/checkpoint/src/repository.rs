@@ -9,7 +9,7 @@ use crate::store::Format;
 
 #[derive(Clone)]
 pub(crate) struct Repository {
-    /// The work tree, whatever `core.worktree` says; of a bare one its directory.
+    /// The work tree, regardless of `core.worktree`. For a bare repository, its own directory.
     pub(crate) top: PathBuf,
     pub(crate) git_dir: PathBuf,
     /// Differs from `git_dir` in a linked worktree.
@@ -18,13 +18,13 @@ pub(crate) struct Repository {
     pub(crate) format: Format,
 }
 
-/// Nothing but a plain file: a link could lead to a secret, and a pipe never ends.
+/// Reads a regular file and nothing else: a symlink could lead to a secret, and reading a pipe could block forever.
 pub(crate) fn read_plain(file: &Path) -> Option<Vec<u8>> {
     file.symlink_metadata().ok().filter(|found| found.is_file()).and_then(|_| std::fs::read(file).ok())
 }
 
 impl Repository {
-    /// The one whose work tree is `top`.
+    /// The repository whose work tree is `top`, if there is one.
     pub(crate) fn at(top: &Path) -> Result<Option<Self>> {
         let dot = top.join(".git");
         let pointer = read_plain(&dot).unwrap_or_default();
@@ -36,7 +36,7 @@ impl Repository {
         Self::open(dir, dir)
     }
 
-    /// The nearest one that holds `dir`, a canonical path.
+    /// The innermost repository that contains `dir`, which must be a canonical path.
     pub(crate) fn around(dir: &Path) -> Result<Option<Self>> {
         let found = dir.ancestors().find_map(|top| Self::at(top).transpose());
         Self::bare(dir).transpose().or(found).transpose()
@@ -69,11 +69,12 @@ impl Repository {
         self.git_in(&self.top, words)
     }
 
-    /// With `tree` as the work tree.
+    /// A git command with `tree` as the work tree.
     pub(crate) fn git_in(&self, tree: &Path, words: &str) -> Git {
         Git::new(tree, words).env("GIT_DIR", &self.git_dir).env("GIT_WORK_TREE", tree)
     }
 
+    /// A read-only git command, with a short timeout.
     pub(crate) fn ask(&self, words: &str) -> Git {
         self.git(words).brief()
     }

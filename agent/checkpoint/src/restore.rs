@@ -1,4 +1,6 @@
-//! Restores a checkpoint's files, into a new directory or in place.
+//! Writes a checkpoint (a session's files and git state at one moment) back to disk: into a new directory when the session
+//! resumes, or over the existing files when it is rewound. The objects come from the [`Vault`], the session's private git
+//! directory.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs::{self, Permissions};
@@ -17,7 +19,8 @@ use crate::vault::Need;
 use crate::{Checkpoint, Progress, Vault, config};
 
 impl Vault {
-    /// `tree` must be absent or empty. It appears atomically, and does not depend on the vault afterwards.
+    /// Recreates the work tree and its repositories at `tree`, which must be absent or empty. The directory appears atomically,
+    /// and does not depend on the vault afterwards.
     pub fn restore(&self, checkpoint: &Checkpoint, tree: &Path, progress: Progress<'_>) -> Result<()> {
         let _lock = self.lock()?;
         atomically(tree, |dir| {
@@ -41,7 +44,7 @@ impl Vault {
         })
     }
 
-    /// Replaces the files that the checkpoint has, and leaves all others.
+    /// Restores the agent program's own files. Files that the checkpoint does not contain are left alone.
     pub fn restore_agent_files(&self, checkpoint: &Checkpoint, agent_dir: &Path) -> Result<()> {
         let _lock = self.lock()?;
         let (store, manifest) = self.load(checkpoint, Need::Files)?;
@@ -50,7 +53,8 @@ impl Vault {
         place.finish(&manifest.agent)
     }
 
-    /// Makes the files match `to`. HEAD, index and refs are unchanged, as is any file that `present` does not contain.
+    /// Changes the files in `tree` from the checkpoint `present` to the checkpoint `to`. HEAD, index and refs are unchanged, as
+    /// is any file that `present` does not contain.
     pub fn rewind(&self, to: &Checkpoint, present: &Checkpoint, tree: &Path) -> Result<()> {
         let _lock = self.lock()?;
         let now = self.load(present, Need::Files)?.1;
@@ -74,7 +78,7 @@ impl Vault {
             }
         }
         for name in had_dirs.iter().rev().filter(|name| !want_dirs.contains(*name) && is_ours(name)) {
-            // It stays if ignored files or a repository lie in it.
+            // This fails, as it should, if the directory still contains ignored files or a repository.
             fs::remove_dir(tree.join(path(name))).ok();
         }
         let same_mode = |name: &[u8], kind| now.tree.mode(name, kind) == then.tree.mode(name, kind);
@@ -101,7 +105,8 @@ fn directories(files: &[Entry], shape: &Shape) -> BTreeSet<Vec<u8>> {
     above.chain(shape.empty.iter().map(AsRef::as_ref)).map(<[u8]>::to_vec).collect()
 }
 
-/// The store with the objects of a repository of the checkpoint.
+/// Returns the git directory with the objects of the checkpoint's repository `number`. If that repository uses another hash
+/// function than the checkpoint, its objects are unpacked first.
 pub(crate) fn objects_of(
     store: &Store,
     checkpoint: &Checkpoint,

@@ -1,4 +1,5 @@
-//! Reads `.stratavore.yaml` at the top of a work tree.
+//! Reads the `workspace` section of `.stratavore.yaml` at the top of a work tree. It says which git-ignored files go into
+//! checkpoints, and how to recreate the other ignored files after a restore.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -12,7 +13,7 @@ pub(crate) const NAME: &str = ".stratavore.yaml";
 /// The section `workspace`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
-    /// Ignored files that are taken all the same: paths or globs from the top of the tree.
+    /// Files that go into checkpoints although git ignores them: paths or globs, relative to the top of the tree.
     pub carry: Vec<String>,
     /// A shell command that recreates the files that were left out.
     pub setup: Option<String>,

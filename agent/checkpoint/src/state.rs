@@ -1,4 +1,5 @@
-//! The state of one repository, without its objects: reading it, and creating a new repository from it.
+//! The state of one git repository without its objects: HEAD, refs, index, configuration, and the files of an unfinished merge or
+//! rebase. Taking a checkpoint reads this state, and restoring one creates a new repository from it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -17,17 +18,18 @@ use crate::repository::{Repository, read_plain};
 use crate::store::{Format, Store};
 use crate::survey::Listing;
 
-/// Files and folders that each worktree has for itself, and those that all share.
+/// The files and folders in `.git` that are copied and that each worktree has for itself.
 const OWN: &str = "ORIG_HEAD MERGE_HEAD MERGE_MSG MERGE_MODE MERGE_AUTOSTASH AUTO_MERGE SQUASH_MSG CHERRY_PICK_HEAD \
     REVERT_HEAD REBASE_HEAD BISECT_LOG BISECT_START BISECT_TERMS BISECT_NAMES BISECT_EXPECTED_REV BISECT_ANCESTORS_OK \
     BISECT_HEAD BISECT_FIRST_PARENT rebase-merge rebase-apply sequencer logs/HEAD info/sparse-checkout";
+/// The files and folders in `.git` that are copied and that all worktrees share.
 const SHARED: &str = "logs/refs/heads logs/refs/stash info/exclude info/attributes";
 pub(crate) const STASH: &[u8] = b"refs/stash";
 const STASH_LOG: &[u8] = b"logs/refs/stash";
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct State {
-    /// In the tree: empty, or with a slash at its end.
+    /// The repository's path in the work tree: empty, or ending with a slash.
     pub(crate) prefix: Raw,
     pub(crate) format: Format,
     /// None before the first commit.
@@ -35,16 +37,17 @@ pub(crate) struct State {
     pub(crate) refs: BTreeMap<Raw, String>,
     /// Refs that name refs; HEAD is one unless it is detached.
     pub(crate) symbolic: BTreeMap<Raw, Raw>,
+    /// The contents of the copied files, by their path in `.git`.
     pub(crate) files: BTreeMap<Raw, Raw>,
     pub(crate) config: Config,
     pub(crate) index: Index,
     pub(crate) lfs: bool,
-    /// All objects that the above name.
+    /// The objects that the other fields refer to.
     pub(crate) reach: Reach,
 }
 
 impl State {
-    /// Leaves the tips to [`Self::find_tips`].
+    /// Reads everything but `reach.tips`, which [`Self::find_tips`] fills in.
     pub(crate) fn read(repository: &Repository, prefix: &[u8], store: &Store) -> Result<(Self, Tracked)> {
         let head = repository.resolve("HEAD")?;
         let (index, tracked) = Index::read(repository, head.as_deref(), store)?;
@@ -80,7 +83,7 @@ impl State {
             for file in Listing::of(dir, names.split(' ').map(Path::new)).files {
                 let Some(mut content) = read_plain(&dir.join(crate::git::path(&file.path))) else { continue };
                 if file.path.starts_with(b"logs/") {
-                    // They quote command lines such as that of `git pull URL`.
+                    // Reflogs quote command lines such as `git pull URL`, which may contain a login.
                     content = config::without_logins(&content);
                 }
                 state.files.insert(Raw(file.path), Raw(content));
@@ -92,14 +95,15 @@ impl State {
         Ok((state, tracked))
     }
 
-    /// The branch gets the commit against which the index was read, even if it has moved since.
+    /// Points HEAD at `branch`, and the branch at the commit against which the index was read, even if the branch has moved
+    /// since.
     pub(crate) fn set_branch(&mut self, branch: &[u8]) {
         self.symbolic.insert(Raw(b"HEAD".into()), Raw(branch.into()));
         self.refs.remove(branch);
         self.refs.extend(self.head.clone().map(|head| (Raw(branch.into()), head)));
     }
 
-    /// With reftable, these are not files.
+    /// With the reftable backend, special refs and the stash's log are not files, so git is asked for them.
     fn read_reftable(&mut self, repository: &Repository) -> Result<()> {
         for name in ["ORIG_HEAD", "CHERRY_PICK_HEAD", "REVERT_HEAD", "REBASE_HEAD", "MERGE_AUTOSTASH"] {
             self.files.extend(repository.resolve(name)?.map(|id| (Raw(name.into()), Raw(list([id], b'\n')))));
@@ -123,7 +127,7 @@ impl State {
         for (name, content) in &self.files {
             let is_log = name.0.starts_with(b"logs/");
             let content = text(&content.0);
-            // The steps of a rebase or cherry-pick may name commits in short.
+            // The steps of a rebase or cherry-pick may name commits by abbreviated ids.
             let words = content.lines().flat_map(|line| line.split(' ').take(if is_log { 2 } else { 3 }));
             let ids =
                 words.filter(|word| word.len() >= 7 && word.bytes().all(|byte| byte.is_ascii_hexdigit()));
@@ -138,7 +142,8 @@ impl State {
         Ok(history)
     }
 
-    /// Makes `top/.git`, without objects and index. Nothing in `self` is trusted; `settings` are.
+    /// Creates `top/.git`, without objects and index. `self` may come from another machine and is not trusted; `settings` is
+    /// trusted.
     pub(crate) fn create(&self, top: &Path, settings: &Config) -> Result<Repository> {
         let dir = top.join(".git");
         fs::create_dir(&dir).at(&dir)?;

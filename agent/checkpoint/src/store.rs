@@ -1,4 +1,6 @@
-//! Our own git directory. Objects are read and walked only through it, so that no foreign configuration applies.
+//! The private git directory that holds checkpoint objects on this machine. A session's vault (its directory for checkpoints) has
+//! one for each object format. Objects are read and walked only through this directory, so that the configuration of the user's
+//! repository never applies.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -32,7 +34,7 @@ impl Format {
         if self == Self::Sha1 { 40 } else { 64 }
     }
 
-    /// How the configuration of a repository begins.
+    /// The first lines of the configuration of a repository in this format.
     pub(crate) fn config(self) -> &'static str {
         match self {
             Self::Sha1 => "[core]\n\trepositoryformatversion = 0\n",
@@ -40,7 +42,7 @@ impl Format {
         }
     }
 
-    /// A record for `update-index --index-info`.
+    /// A record for `update-index --index-info` that removes `path`.
     pub(crate) fn removal(self, path: &[u8]) -> Vec<u8> {
         [format!("0 {}\t", "0".repeat(self.digits())).as_bytes(), path].concat()
     }
@@ -50,11 +52,12 @@ impl Format {
 #[derive(Clone, PartialEq)]
 pub(crate) struct Entry {
     pub(crate) path: Vec<u8>,
+    /// The git file mode.
     pub(crate) kind: u32,
     pub(crate) id: String,
 }
 
-/// `git` is a call of `ls-tree`.
+/// Lists the files of `tree` recursively. `git` must be a prepared `git ls-tree` command.
 pub(crate) fn entries(git: Git, tree: &str) -> Result<Vec<Entry>> {
     let entry = |record| {
         let (head, path) = cut(record, b'\t')?;
@@ -87,7 +90,7 @@ impl Store {
         Ok(store)
     }
 
-    /// The one for another object format in the same vault.
+    /// Opens the store for another object format in the same vault.
     pub(crate) fn sibling(&self, format: Format) -> Result<Self> {
         Self::open(self.dir.parent().unwrap_or(&self.dir), format)
     }
@@ -118,7 +121,7 @@ impl Store {
         Ok(())
     }
 
-    /// The full hashes of those that exist: here, or only in the directory `objects`.
+    /// The full ids of those `names` that exist. Searches only the directory `objects` if it is given, and otherwise this store.
     pub(crate) fn existing<'a>(
         &self,
         names: impl IntoIterator<Item = &'a String>,
@@ -135,7 +138,8 @@ impl Store {
             .collect())
     }
 
-    /// Runs `git`, a `rev-list` call, over the objects in `reach` but not in `known`. The latter need not exist.
+    /// Runs `git`, a `rev-list` command, over the objects in `reach` that are not reachable from `known`. The ids in `known` need
+    /// not exist.
     pub(crate) fn walk(&self, git: Git, reach: &Reach, known: &[String]) -> Result<Vec<u8>> {
         let shallow = self.temporary(&list(&reach.shallow, b'\n'))?;
         let known = if known.is_empty() { BTreeSet::new() } else { self.existing(known, None)? };
@@ -144,16 +148,17 @@ impl Store {
         git.args(["--stdin"]).env("GIT_SHALLOW_FILE", &shallow).feed(&input)
     }
 
-    /// Appends these objects to a file that `pack-objects` can read.
+    /// Appends the ids of the objects that [`Self::walk`] selects to the file `listing`, as input for `pack-objects`.
     pub(crate) fn enumerate(&self, reach: &Reach, known: &[String], listing: &Path) -> Result<()> {
         self.walk(self.git("rev-list --objects").appending(listing)?, reach, known).map(drop)
     }
 
-    /// Puts these objects into another repository, as one pack.
+    /// Writes the objects that [`Self::walk`] selects as one pack into `objects`, the object directory of another repository.
     pub(crate) fn export(&self, reach: &Reach, known: &[String], objects: &Path) -> Result<()> {
         let listing = self.temporary(b"")?;
         self.enumerate(reach, known, &listing)?;
-        // Git writes the pack in its directory of objects and renames it, which fails from one disk to another.
+        // Git writes the pack in its object directory and then renames it, which fails across file systems. So it runs on the
+        // target directory.
         let name = Git::new(objects, "pack-objects -q --delta-base-offset --non-empty --window=0")
             .env("GIT_DIR", &self.dir)
             .env("GIT_OBJECT_DIRECTORY", objects)
@@ -172,7 +177,8 @@ impl Store {
         is_id(id) && self.git("rev-list --objects --quiet").args([id]).run().is_ok()
     }
 
-    /// Commits only: a repository that has them has their files too.
+    /// Whether all commits of `reach` are here. Trees and blobs are not checked: a repository that has a commit has its files
+    /// too.
     pub(crate) fn has_commits(&self, reach: &Reach) -> bool {
         let reach = Reach { partial: false, ..reach.clone() };
         reach.tips.is_empty() || self.walk(self.git("rev-list --quiet"), &reach, &[]).is_ok()
@@ -187,7 +193,7 @@ impl Store {
         entries(self.git("ls-tree"), &format!("{commit}:{name}"))
     }
 
-    /// Hands the content of each to `read`.
+    /// Calls `read` with the content of each entry.
     pub(crate) fn contents(
         &self,
         entries: &[Entry],
@@ -213,7 +219,7 @@ impl Store {
     }
 }
 
-/// Fails at an early end, so that half a file never replaces a whole one.
+/// A reader that fails if its input ends early, so that half a file never replaces a whole one.
 struct Exactly<R>(io::Take<R>);
 
 impl<R: Read> Read for Exactly<R> {

@@ -1,5 +1,7 @@
-//! Selects the files for a checkpoint. We walk the tree, since git reports no empty directories, permissions or nested files; the
-//! repository that contains a file decides whether it is ignored.
+//! Selects the files of a work tree that go into a checkpoint, and finds the git repositories in it. This file walks the tree
+//! itself, since git reports no empty directories, permissions or files of nested repositories. The repository that contains a
+//! file decides whether it is ignored. Ignored files are left out, except "carried" ones, which match `carry` in
+//! `.stratavore.yaml`.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs::{self, Metadata};
@@ -20,7 +22,9 @@ use crate::settings::{self, Settings};
 use crate::state::State;
 use crate::store::Store;
 
+/// The most threads that read directories.
 const READERS: usize = 4;
+/// The fewest directories that are worth another thread.
 const DIRECTORIES_EACH_MIN: usize = 64;
 
 /// Why something is left out; the most surprising first.
@@ -56,14 +60,17 @@ impl Why {
 /// A file, link or directory on the disk.
 pub(crate) struct Found {
     pub(crate) path: Vec<u8>,
+    /// The git file mode, which gives the type.
     pub(crate) kind: u32,
+    /// The permission bits.
     pub(crate) mode: u32,
     pub(crate) size: u64,
-    /// Changes with the content. None if the file was written so recently that the next write could get the same timestamp.
+    /// A digest of path, times, inode and size, which changes with the content. `None` if the file was written so recently that
+    /// the next write could get the same timestamp.
     pub(crate) stamp: Option<u64>,
-    /// Kind and hash in HEAD.
+    /// The git file mode and object id in HEAD.
     pub(crate) committed: Option<(u32, String)>,
-    /// Empty until it is hashed.
+    /// The object id. Empty until the file is hashed.
     pub(crate) id: String,
 }
 
@@ -81,7 +88,7 @@ pub(crate) struct Listing {
     pub(crate) directories: Vec<Found>,
     pub(crate) left_out: BTreeSet<(Why, Vec<u8>)>,
     began_ms: i64,
-    /// Directories that were read before the walk came to them, by prefix: their children are in `files`.
+    /// Directories that were read before the walk reached them, by path. Each value has all the directory's children in `files`.
     ahead: HashMap<Vec<u8>, Self>,
 }
 
@@ -98,7 +105,7 @@ impl Listing {
         }
     }
 
-    /// All of these files and folders, with no rules for ignoring. The empty name is the root.
+    /// Lists these files and folders recursively, without applying ignore rules. An empty name means the root.
     pub(crate) fn of<'a>(root: &Path, names: impl IntoIterator<Item = &'a Path>) -> Self {
         let (mut listing, mut open) = (Self::new(root), Vec::new());
         for name in names {
@@ -128,7 +135,7 @@ impl Listing {
         self.files.dedup_by(|a, b| a.path == b.path);
     }
 
-    /// Reads these directories on several threads: in a large tree that takes longer than anything else.
+    /// Reads these directories on several threads, since in a large tree that is the slowest step.
     fn read_ahead(&mut self, prefixes: &[Vec<u8>]) {
         let root = &self.root;
         let one = |prefix: &Vec<u8>| {
@@ -208,7 +215,7 @@ pub(crate) struct Survey {
     carry: Vec<String>,
 }
 
-/// The part of the tree that one repository, or none, governs.
+/// The part of the tree that belongs to one repository, or to none.
 struct Region<'a> {
     prefix: Vec<u8>,
     dir: PathBuf,
@@ -220,13 +227,13 @@ impl Region<'_> {
     fn ask(&self, words: &str) -> Git {
         let (git_dir, top) =
             self.repository.as_ref().map_or((&self.store.dir, &self.dir), |it| (&it.git_dir, &it.top));
-        // No question here is about the index.
+        // These queries do not need the index, so git is pointed at one that does not exist.
         let git = Git::new(&self.dir, words).env("GIT_INDEX_FILE", self.store.scratch.join("no-index"));
         git.personal().brief().env("GIT_DIR", git_dir).env("GIT_WORK_TREE", top)
     }
 
     fn ignored<'a>(&self, names: impl Iterator<Item = &'a [u8]>) -> Result<HashSet<Vec<u8>>> {
-        // The dot keeps a colon at the start from being read as magic.
+        // The leading `./` keeps git from reading a name that starts with a colon as pathspec magic.
         let input = list(names.map(|name| [b"./", name].concat()), 0);
         if input.is_empty() {
             return Ok(HashSet::new());
@@ -235,7 +242,7 @@ impl Region<'_> {
         Ok(records(&output).filter_map(|name| name.get(2..)).map(<[u8]>::to_vec).collect())
     }
 
-    /// The files that the patterns name, and the directories on the way.
+    /// The files that match the `carry` patterns, and their ancestor directories.
     fn carried(&self, patterns: &[String]) -> Result<HashSet<Vec<u8>>> {
         let here = |pattern: &String| {
             let pattern = pattern.trim_start_matches("./").as_bytes();
@@ -254,7 +261,8 @@ impl Region<'_> {
 }
 
 impl Survey {
-    /// `tree` is canonical, and `around` its repository. Without one, the files in `tracked` are never ignored.
+    /// `tree` must be a canonical path, and `around` the repository that contains it. Without a repository, the files in
+    /// `tracked` are never treated as ignored.
     pub(crate) fn of(
         tree: &Path,
         around: Option<Repository>,
@@ -310,7 +318,7 @@ impl Survey {
     fn walk(&mut self, region: &Region<'_>, mut tracked: Tracked) -> Result<()> {
         let skip = region.prefix.len();
         if tracked.is_empty() {
-            // Quicker than asking about each file.
+            // One listing is quicker than asking git about each file.
             let all = region.ask("ls-files -zo --exclude-standard").run()?;
             tracked.extend(records(&all).map(|name| (name.to_vec(), None)));
         }

@@ -1,4 +1,6 @@
-//! Takes a checkpoint.
+//! Takes a checkpoint: records a session's work tree, git state and agent files as one commit, and packs the objects that the
+//! cluster has not stored yet. Committed history goes into shared packs, which all sessions of a project use; the rest goes into
+//! a pack of the session's own. The objects are written to a [`Store`], a private git directory in the session's [`Vault`].
 
 use std::collections::{BTreeSet, HashSet};
 use std::path::{Path, PathBuf};
@@ -22,7 +24,7 @@ const LEFT_OUT_MAX: usize = 20;
 const ATTEMPTS_MAX: u32 = 4;
 
 impl Vault {
-    /// None if nothing differs from `take.last`. Writes nothing in the tree.
+    /// Takes a checkpoint, or returns `None` if nothing differs from `take.last`. Writes nothing in the work tree.
     pub fn take(&self, take: &Take<'_>, progress: Progress<'_>) -> Result<Option<Taken>> {
         let _lock = self.lock()?;
         let tree = take.tree.canonicalize().at(take.tree)?;
@@ -33,7 +35,8 @@ impl Vault {
         let take = Take { tree: &tree, ..*take };
         let once = || undisturbed(&store, &take, around.clone(), progress).inspect_err(|_| sweep(&store));
         match once() {
-            // The user's `git gc` may have removed objects that we remember.
+            // The user's `git gc` may have removed objects that the hash cache names. Retry without the cache and the list of
+            // alternates.
             Err(Error::Git { .. } | Error::File { .. } | Error::Damaged { .. }) => {
                 fs::remove_file(store.dir.join(MEMORY)).ok();
                 fs::remove_file(store.dir.join("lenders")).ok();
@@ -44,14 +47,16 @@ impl Vault {
     }
 }
 
-/// Git's state is read before the files. If git has run in between, the two do not belong together.
+/// Takes the checkpoint again if a git command ran meanwhile. Git's state is read before the files, so the two might not match
+/// then.
 fn undisturbed(
     store: &Store,
     take: &Take<'_>,
     around: Option<Repository>,
     progress: Progress<'_>,
 ) -> Result<Option<Taken>> {
-    // Git replaces its index and HEAD by renaming, which is visible on their directory. A first checkpoint takes too long to repeat.
+    // Git replaces its index and HEAD by renaming, which changes the directory's modification time. A first checkpoint takes too
+    // long to repeat.
     let watched = around.as_ref().filter(|_| take.last.is_some());
     let stamp = || watched.and_then(|repository| repository.git_dir.metadata().ok()?.modified().ok());
     for _ in 1..ATTEMPTS_MAX {
@@ -74,7 +79,8 @@ fn attempt(
     progress: Progress<'_>,
 ) -> Result<Option<Taken>> {
     let line = take.base.or(take.last).map(|earlier| earlier.line.clone()).unwrap_or_default();
-    // Away from its repository, a part of one still has its tracked files, ignored or not.
+    // A subdirectory of a repository is restored without `.git`. The files of its first checkpoint still count as tracked, even
+    // if ignored.
     let first =
         (line.within.is_some() && is_id(&line.origin)).then(|| entries(store.git("ls-tree"), &line.origin));
     let tracked = first.into_iter().flatten().flatten().map(|entry| (entry.path, None)).collect();
@@ -87,7 +93,7 @@ fn attempt(
     lfs.sort();
     let share = || shared(store, take, ground.as_ref(), &wanted, &lfs);
     let (snapshot, early) = thread::scope(|scope| {
-        // Reading all files and packing all history take about equally long.
+        // Hashing all files and packing all history take about equally long, so a first checkpoint does both at once.
         let early = take.last.is_none().then(|| scope.spawn(share));
         (snapshot(store, take, survey, parts, hasher), early.map(joined))
     });
@@ -101,7 +107,7 @@ fn attempt(
     checkpoint.packs = ground.as_ref().map_or(&held.packs, |ground| &ground.packs).clone();
     if ground.as_ref().is_none_or(|ground| ground.commit != checkpoint.commit) {
         let own = pack::own(store, &checkpoint.commit, &states, ground.as_ref(), &held)?;
-        // A tree that goes back and forth makes the same pack again.
+        // A tree that alternates between two states produces the same pack again.
         if !checkpoint.packs.contains(&own) {
             checkpoint.packs.push(own.clone());
             new_packs.push(own);
@@ -117,7 +123,7 @@ fn attempt(
         .take()
         .and_then(|earlier| pack::anchors(store, &states, ground.as_ref(), &held, &earlier));
     let changed = changes(store, &line.origin, &checkpoint.tree).map(|all| all.len()).unwrap_or_else(|_| {
-        // The first of its line, or the first one's tree is not here: counting goes on from this one.
+        // This is the first checkpoint, or the first one's tree is not on this machine. Count changes from this one from now on.
         line.origin.clone_from(&checkpoint.tree);
         line.changed_before = take.last.or(take.base).map_or(0, |earlier| earlier.files_changed);
         0
@@ -126,6 +132,8 @@ fn attempt(
     Ok(Some(Taken { checkpoint, new_packs, history }))
 }
 
+/// Selects the shared packs that the checkpoint builds on. Without a base checkpoint, also builds a new one for history that they
+/// lack.
 fn shared(
     store: &Store,
     take: &Take<'_>,
@@ -146,7 +154,7 @@ fn shared(
     Ok((held, history))
 }
 
-/// Finishes the states. Returns what they add to the commit, and their histories.
+/// Completes the state of each repository. Returns the entries that they add to the commit, and their committed histories.
 fn repositories(
     store: &Store,
     survey: &mut Survey,
@@ -224,7 +232,7 @@ fn folder(hasher: &mut Hasher<'_>, name: &str, listing: &mut Listing) -> Result<
     Ok(Entry { path: name.into(), kind: DIRECTORY, id: hasher.tree(&entries)? })
 }
 
-/// Makes the commit. Returns a checkpoint without packs, and the repositories whose objects belong into them.
+/// Creates the commit. Returns a checkpoint without packs, and the repositories whose objects must go into the packs.
 fn snapshot(
     store: &Store,
     take: &Take<'_>,
@@ -254,7 +262,7 @@ fn snapshot(
     parts.extend([tree.clone(), folder(&mut hasher, "agent", &mut agent)?]);
     parts.push(Entry { path: "manifest".into(), kind: FILE, id: object("blob", &json)? });
     parts.sort_by(|a, b| a.path.cmp(&b.path));
-    // No time in it: the same state is the same commit.
+    // The commit has a fixed date, so that the same state always gives the same commit id.
     let who = "Stratavore <> 0 +0000";
     let commit = format!("tree {}\nauthor {who}\ncommitter {who}\n\nCheckpoint\n", hasher.tree(&parts)?);
     hasher.save()?;
@@ -272,6 +280,7 @@ fn snapshot(
     Ok((checkpoint, manifest.repositories))
 }
 
+/// Describes the paths that were left out, in at most `LEFT_OUT_MAX` lines.
 fn in_short(all: &BTreeSet<(Why, Vec<u8>)>) -> Vec<String> {
     let named = if all.len() > LEFT_OUT_MAX { LEFT_OUT_MAX - 1 } else { all.len() };
     let lines = all.iter().take(named).map(|(why, name)| format!("{} ({})", shown(name, 60), why.words()));

@@ -10,14 +10,14 @@ use crate::vault::{Need, changes};
 use crate::{Change, Checkpoint, Vault};
 
 const TEXT_BYTES_MAX: u64 = 512 << 10;
-/// Limit for one side of a comparison.
+/// The limit for all texts on one side of a comparison together.
 const ALL_BYTES_MAX: usize = 4 << 20;
 const FILES_MAX: usize = 200;
-/// In the mode of a tree's entry. The others are links and submodules.
+/// The bits of a git file mode that give the type: regular file, symlink or submodule.
 const KIND: u32 = 0o170_000;
 const REGULAR: u32 = 0o100_000;
 
-/// A changed file. A side is `None` where the file is absent, is no text, or is beyond the limits.
+/// A changed file. `old` or `new` is `None` if that version is absent, is not text, or exceeds the size limits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangedText {
     pub change: Change,

@@ -1,4 +1,6 @@
-//! Manages one session's objects on this machine: checking which are present, importing packs, pruning and diffing.
+//! The vault: the directory on this machine that holds the git objects of one session's checkpoints. This file checks which packs
+//! are present, imports fetched ones, prunes and compares. Shared packs hold a project's committed history. A vault can instead
+//! borrow that history from a local repository, through git's alternates.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
@@ -15,16 +17,16 @@ use crate::store::{Format, Store};
 use crate::survey::{Listing, Survey};
 use crate::{Change, Checkpoint, Pack, Reach, pack};
 
-/// A file in a store: a borrowed repository may stand in for shared packs.
+/// The name of a marker file. While it exists, a borrowed repository may replace the shared packs.
 const BORROWING: &str = "borrowing";
 
-/// Our own git directory for one session. Calls wait for each other, also those of other processes.
+/// The checkpoint objects of one session. A file lock serialises all calls, also those of other processes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Vault {
     pub(crate) dir: PathBuf,
 }
 
-/// How much of a checkpoint a job reads.
+/// How much of a checkpoint an operation needs: only its files, also the history of each HEAD, or the history of all refs.
 #[derive(Clone, Copy)]
 pub(crate) enum Need {
     Files,
@@ -51,7 +53,7 @@ impl Vault {
         Ok(Self { dir: dir.canonicalize().at(dir)? })
     }
 
-    /// Where [`Self::take`] leaves a pack and where a fetched one is expected. The file is the caller's to delete.
+    /// Where [`Self::take`] leaves a pack and where a fetched one is expected. The caller deletes the file.
     pub fn pack_path(&self, pack: &Pack) -> PathBuf {
         pack::location(&self.dir, &pack.name)
     }
@@ -60,13 +62,13 @@ impl Vault {
         Self::open(&self.dir)?;
         let file = File::create(self.dir.join("lock")).at(&self.dir)?;
         file.lock().at(&self.dir)?;
-        // What a killed process left.
+        // Remove the temporary files that a killed process may have left.
         fs::remove_dir_all(self.dir.join("scratch")).ok();
         Ok(Lock(file))
     }
 
-    /// Lets a local repository stand in for shared packs. That is enough for `pull` and `diff`. `restore` needs every
-    /// branch: if one is lacking it fails with [`Error::MissingPack`], and `missing` names the shared packs from then on.
+    /// Uses a local repository in place of the shared packs. That is enough for `pull` and `diff`. `restore` needs every branch:
+    /// if the repository lacks one, it fails with [`Error::MissingPack`], and `missing` lists the shared packs from then on.
     pub fn borrow_from(&self, repository: &Path) -> Result<()> {
         let _lock = self.lock()?;
         let repository = local(repository)?;
@@ -76,7 +78,7 @@ impl Vault {
         let store = Store::open(&self.dir, repository.format)?;
         store.borrow(&repository.objects())?;
         if repository.top.join(".gitmodules").exists() {
-            // It borrows from each repository that it meets. Without these there is only more to fetch.
+            // The survey borrows from each submodule that it finds. If it fails, more packs must be fetched, which is harmless.
             Survey::of(&repository.top.clone(), Some(repository), Tracked::new(), &store).ok();
         }
         store.write(BORROWING, b"")
@@ -108,7 +110,7 @@ impl Vault {
         Store::open(&self.dir, Format::of(&checkpoint.commit))
     }
 
-    /// Reads packs until the objects are here.
+    /// Imports the fetched packs, unless the needed objects are already here.
     pub(crate) fn load(&self, checkpoint: &Checkpoint, need: Need) -> Result<(Store, Manifest)> {
         let store = self.store_of(checkpoint)?;
         let read = || {
@@ -147,7 +149,7 @@ impl Vault {
         }
     }
 
-    /// Drops the objects that were made here and that none of `keep` has.
+    /// Drops the locally created objects that none of the checkpoints in `keep` needs.
     pub fn prune(&self, keep: &[&Checkpoint]) -> Result<()> {
         let _lock = self.lock()?;
         for format in
@@ -158,7 +160,7 @@ impl Vault {
             let mut roots =
                 store.existing(roots.filter(|id| id.len() == format.digits() && is_id(id)), None)?;
             if prune(&store, &roots).is_err() {
-                // Git stops at a tree that a lender has dropped. Such a checkpoint must be fetched anyway.
+                // Git stops at a tree that the borrowed repository has dropped. Such a checkpoint must be fetched again anyway.
                 sweep(&store);
                 roots.retain(|id| store.has_whole(id));
                 prune(&store, &roots)?;
@@ -175,7 +177,7 @@ impl Vault {
         git.args([if stat_only { "--stat" } else { "--patch" }, &from.tree, &to.tree]).run()
     }
 
-    /// The first `most` bytes of the patch, and whether it has more.
+    /// Returns the first `most` bytes of the patch, and whether it was cut.
     pub fn diff_up_to(&self, from: &Checkpoint, to: &Checkpoint, most: usize) -> Result<(Vec<u8>, bool)> {
         let _lock = self.lock()?;
         self.load(from, Need::Files)?;
@@ -195,7 +197,7 @@ impl Vault {
     }
 }
 
-/// The repository that a person means by `dir`.
+/// The user's repository that contains `dir`.
 pub(crate) fn local(dir: &Path) -> Result<Repository> {
     let found = dir.canonicalize().ok().map(|dir| Repository::around(&dir)).transpose()?;
     found.flatten().ok_or_else(|| Error::NoRepository { path: dir.into() })
@@ -209,7 +211,8 @@ fn lacking(store: &Store, checkpoint: &Checkpoint) -> Vec<Pack> {
     checkpoint.packs.iter().filter(|pack| !is_here(pack)).cloned().collect()
 }
 
-/// Checks each time, since borrowed objects can disappear without notice.
+/// Returns the manifest if the needed objects are here. Checks on every call, since borrowed objects can disappear without
+/// notice.
 fn ready(store: &Store, checkpoint: &Checkpoint, need: Need) -> Result<Manifest> {
     let manifest = store.manifest(&checkpoint.commit)?;
     let commits =
@@ -250,7 +253,7 @@ fn prune(store: &Store, roots: &BTreeSet<String>) -> Result<()> {
     packs.retain(|file| {
         file.path.ends_with(b".pack") && !dir.join(path(&file.path)).with_extension("keep").exists()
     });
-    // Only when there is much to gain, else each call would copy the whole tree.
+    // Repack only when there is much to gain. Otherwise each call would copy the whole tree.
     let largest = packs.iter().map(|file| file.size).max().unwrap_or(0);
     if packs.len() > 32 || packs.iter().map(|file| file.size).sum::<u64>() > largest + largest / 2 {
         store.git("repack -a -d -l -n -q --window=0 --no-write-bitmap-index").run()?;
@@ -258,7 +261,7 @@ fn prune(store: &Store, roots: &BTreeSet<String>) -> Result<()> {
     Ok(())
 }
 
-/// Removes what a full disk or a power cut leaves: half-written files, and empty ones that git would take for objects.
+/// Removes the debris of a full disk or a power cut: half-written files, and empty files that git would mistake for objects.
 pub(crate) fn sweep(store: &Store) {
     for file in Listing::of(&store.dir, [Path::new("")]).files {
         let name = text(&file.path);

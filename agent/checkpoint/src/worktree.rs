@@ -1,4 +1,5 @@
-//! Creates a session's own tree from one on the same machine. Does not use `git worktree`, where all trees share one stash.
+//! Creates a session's own work tree as a clone of one on the same machine. It does not use `git worktree`, because all worktrees
+//! of a repository share one stash.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -16,7 +17,8 @@ use crate::state::{STASH, State};
 use crate::store::Store;
 use crate::survey::{Listing, Survey};
 
-/// Makes `dest` a clone of `source` on a new branch, with its uncommitted work and `carry` files; without git a copy.
+/// Makes `dest` a clone of `source` on a new branch, with the uncommitted work and the ignored files that `.stratavore.yaml`
+/// lists under `carry`. Without git or a repository, it makes a plain copy.
 pub fn worktree(source: &Path, dest: &Path, branch: &str) -> Result<()> {
     let source = source.canonicalize().at(source)?;
     let around = match Repository::around(&source) {
@@ -65,18 +67,19 @@ pub fn worktree(source: &Path, dest: &Path, branch: &str) -> Result<()> {
 }
 
 fn clone(source: &Repository, mut state: State, top: &Path, branch: &str) -> Result<Repository> {
-    // A merge can end on any branch; a rebase would go back to the source's.
+    // An unfinished merge is kept, since it can end on any branch. A rebase is dropped, since it would return to the source's
+    // branch.
     state.files.retain(|name, _| name.0.starts_with(b"info/") || name.0.starts_with(b"MERGE_"));
     state.refs.retain(|name, _| name.0 != STASH && !name.0.starts_with(b"refs/bisect/"));
     if state.prefix.0.is_empty() {
-        // Git cannot have both `a` and `a/b`, and the source keeps its own.
+        // Git cannot have both the branches `a` and `a/b`. Drop the conflicting ones; the source still has them.
         state.refs.retain(|name, _| {
             !Path::new(branch).starts_with(path(&name.0)) && !path(&name.0).starts_with(branch)
         });
         state.set_branch(branch.as_bytes());
     }
     let clone = state.create(top, &config::staying(&source.config))?;
-    // A `git gc` may move objects meanwhile, into a pack that the next round finds.
+    // A concurrent `git gc` may move objects into a new pack, which the next attempt finds.
     let all = || link(&source.objects(), &clone.objects());
     all().or_else(|_| all()).or_else(|_| all())?;
     link(&source.lfs_objects(), &clone.lfs_objects())?;
@@ -92,7 +95,7 @@ fn clone(source: &Repository, mut state: State, top: &Path, branch: &str) -> Res
     Ok(clone)
 }
 
-/// Objects never change, so both can have the same files.
+/// Hard-links the object files, or copies them if that fails. Objects never change, so two repositories can share the files.
 fn link(from: &Path, to: &Path) -> Result<()> {
     let listing = Listing::of(from, [Path::new("")]);
     listing.directories.iter().try_for_each(|found| fs::create_dir_all(to.join(path(&found.path)))).at(to)?;
@@ -105,7 +108,7 @@ fn link(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Everything but `skip`, sockets and the like.
+/// Copies a directory recursively, except for `skip` and special files such as sockets.
 fn copy(from: &Path, to: &Path, skip: &Path) -> Result<()> {
     for entry in fs::read_dir(from).at(from)? {
         let entry = entry.at(from)?;
@@ -144,7 +147,7 @@ pub fn branch(tree: &Path, name: &str) -> Result<()> {
     if busy.split(' ').any(|file| repository.git_dir.join(file).exists()) {
         return Ok(());
     }
-    // With a name given, git does not ask the resolver for the machine's.
+    // Given a user name and address, git does not look up the machine's name in DNS.
     let git = |words| {
         repository.ask(words).set("user.name", "Stratavore").set("user.email", "stratavore@localhost")
     };

@@ -1,4 +1,6 @@
-//! Decides whether a request may be sent now, and manages its slot in the ledger from then on.
+//! Decides whether a runner's model request may be sent now. A request waits while the provider's rate limit lasts, or until the
+//! host has a grant for it: a part of a budget that the host may spend without asking the cluster. The agent writes the grants to
+//! the runner's `terms` file. An admitted request gets a slot in the ledger, the file that records what each request has cost.
 
 use std::io;
 use std::path::PathBuf;
@@ -11,10 +13,10 @@ use crate::ledger::{Ledger, Position, Slot, Tally};
 use crate::usage::{Counter, Tokens, cost, price_of};
 use crate::{Clocks, Dir, ENDED, IsOver, Route, locked, random};
 
-/// Models whose limits are remembered for one runner.
+/// The most models whose rate limits are remembered for one runner.
 const LIMITS_MAX: usize = 16;
 
-/// A runner as one process of the proxy knows it.
+/// The state that one process of the proxy keeps for a runner.
 #[derive(Debug)]
 pub struct Runner {
     pub(crate) name: String,
@@ -23,13 +25,13 @@ pub struct Runner {
     dir: Dir,
     is_over: IsOver,
     clocks: Clocks,
-    /// Locked on blocking threads only.
+    /// This process's ledger, and the sums over all ledgers of the runner. Locked on blocking threads only.
     books: Mutex<(Option<Ledger>, Tally)>,
-    /// What the file `waiting` says.
+    /// The current content of the file `waiting`, which tells the agent that a request is waiting.
     shown: Mutex<Option<Waiting>>,
 }
 
-/// A request from its arrival until the provider has taken it.
+/// A request, from its arrival until the provider has accepted it.
 #[derive(Debug)]
 pub struct Ticket {
     pub runner: Arc<Runner>,
@@ -42,8 +44,9 @@ pub struct Ticket {
 #[derive(Debug)]
 pub enum AdmitDecision {
     Go(Box<Entry>),
-    /// Until this time since the boot.
+    /// The provider's rate limit lasts until this time, in milliseconds since boot.
     Throttled(u64),
+    /// No grant covers the request. It must wait for one.
     Parked,
     Refused(String),
 }
@@ -62,7 +65,7 @@ impl Runner {
         })
     }
 
-    /// For the agent, and for the next process of the proxy.
+    /// Saves a rate limit that the provider has reported, for the agent and for the next process of the proxy.
     pub(crate) fn note(&self, mut limit: RateLimit) -> io::Result<()> {
         let (_lock, path) = (files::lock(&self.path)?, self.path.join(LIMITS));
         let Limits { mut all } = files::read(&path)?;
@@ -76,11 +79,12 @@ impl Runner {
 }
 
 impl Ticket {
-    /// `not_before`: a wait that this process knows of. Blocks. The caller syncs the entry.
+    /// Checks the request against rate limits and grants, and records it in the ledger if it may go. `not_before` is the end of a
+    /// rate limit that this process already knows, in milliseconds since boot. Blocks. The caller must sync the entry to disk.
     pub fn admit(&self, not_before: u64) -> io::Result<AdmitDecision> {
         let Runner { name, path, dir, is_over, clocks, books, .. } = &*self.runner;
         let Clocks { boot_ms, unix_ms } = clocks;
-        // S8: however long it has waited.
+        // Nothing is sent for a runner that has ended, however long the request has waited (rule S8 in docs/protocol.md).
         if is_over(dir, name) {
             return Ok(AdmitDecision::Refused(ENDED.into()));
         }
@@ -108,7 +112,7 @@ impl Ticket {
             self.show(Waiting { need: Some(need), parked, ..Waiting::default() }, now)?;
             return Ok(AdmitDecision::Parked);
         }
-        // A further request must leave budget for this entire response, so only one request per session can overrun.
+        // Reserve the most that this response can cost, so that only one request per session can exceed the budget.
         let most = cost(&self.item, Tokens { output: self.output_max, ..self.estimate }.priced(price));
         let item = UsageItem { estimated: true, unpriced: price.is_none(), ..self.item.clone() };
         let slot = Slot { item, usage, unix_ms: unix_ms(), running: Some(most) };
@@ -121,7 +125,8 @@ impl Ticket {
         Ok(AdmitDecision::Go(Box::new(entry)))
     }
 
-    /// One request of a runner is shown at a time. One that needs a grant goes first, since the agent has to act on it.
+    /// Tells the agent, through the file `waiting`, that this request waits. The file names one request at a time. A request that
+    /// needs a grant has priority, since the agent must ask for one.
     fn show(&self, waiting: Waiting, now: u64) -> io::Result<()> {
         let (mut shown, mut new) = (locked(&self.runner.shown), Waiting { ticket: self.number, ..waiting });
         if let Some(old) = &*shown {
@@ -134,6 +139,7 @@ impl Ticket {
         files::write(&self.runner.path.join(WAITING), shown.insert(Waiting { written_ms: now, ..new }))
     }
 
+    /// Removes the file `waiting` if it names this request.
     fn hide(&self) {
         let mut shown = locked(&self.runner.shown);
         if shown.take_if(|shown| shown.ticket == self.number).is_some() {
@@ -154,7 +160,7 @@ pub struct Entry {
     pub(crate) position: Position,
     slot: Slot,
     price: Option<Price>,
-    /// None while the provider has nothing to charge.
+    /// `None` while the provider cannot have charged anything.
     pub counter: Option<Counter>,
 }
 
@@ -168,7 +174,7 @@ impl Entry {
             None => counter.flush(),
         }
         let is_over = counter.is_over || chunk.is_none();
-        // Better than the estimate, if this process is killed.
+        // Write the partial count, which is better than the estimate if this process is killed.
         if counter.said != before && !is_over {
             self.write();
         }
@@ -180,7 +186,7 @@ impl Entry {
             Some((tokens, estimated)) => (tokens.priced(self.price), estimated),
             None => (Usage::default(), false),
         };
-        // The estimate stays then, and the answer is paid for in any case.
+        // If the write fails, the estimate stays in the ledger. The response is still relayed, since it is paid for anyway.
         self.position.write(&self.slot).ok();
     }
 }

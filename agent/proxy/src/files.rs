@@ -1,4 +1,6 @@
-//! The files that agent and proxy share. They are protobuf, since two releases use them during an upgrade.
+//! The files through which the agent and the model proxy communicate. Each runner has a directory with its `route` (where its
+//! requests go), its `terms` (its grants: parts of a budget that the host may spend without asking the cluster), `waiting` and
+//! `limits` (the provider's rate limits). The files are protobuf, since two releases use them at once during an upgrade.
 
 use std::fs::{self, File};
 use std::io;
@@ -21,12 +23,12 @@ pub(crate) const WAITING_RENEW_MS: u64 = 3000;
 pub struct Dir(pub PathBuf);
 
 impl Dir {
-    /// The directory of one route.
+    /// The directory of one runner.
     pub fn of(&self, runner: &str) -> PathBuf {
         self.0.join("routes").join(runner)
     }
 
-    /// The runners whose final report has not been accepted.
+    /// The runners whose final usage report the cluster has not accepted yet.
     pub fn runners(&self) -> Vec<String> {
         let entries = fs::read_dir(self.0.join("routes")).into_iter().flatten().flatten();
         entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
@@ -54,21 +56,21 @@ impl Dir {
     }
 }
 
-/// What the cluster last allowed a runner. Without the file nothing holds it back.
+/// What the cluster last allowed a runner to spend. Without this file, the runner's spending is not limited.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Terms {
     #[prost(message, required, tag = "1")]
     pub(crate) given: SpendingTerms,
-    /// The grants are being returned to the cluster.
+    /// The grants are being returned to the cluster, and may no longer be used.
     #[prost(bool, tag = "2")]
     pub(crate) returned: bool,
-    /// The request that a refusal is for.
+    /// The number of the request that the refusal in `given` applies to.
     #[prost(uint64, tag = "3")]
     pub(crate) ticket: u64,
 }
 
 impl Terms {
-    /// S10.
+    /// Whether every grant is still valid and has room for `need` on top of `taken` (rule S10 in docs/protocol.md).
     pub(crate) fn covers(&self, taken: Cost, need: Cost, now: u64) -> bool {
         self.given.allowances.iter().all(|allowance| {
             let [taken, need] =
@@ -81,18 +83,18 @@ impl Terms {
     }
 }
 
-/// A request that waits.
+/// A request that waits for a grant or for the end of a rate limit.
 #[derive(Clone, PartialEq, Message)]
 pub struct Waiting {
     #[prost(uint64, tag = "1")]
     pub(crate) ticket: u64,
-    /// Of a budget.
+    /// The grant that the request needs, if it waits for one.
     #[prost(message, optional, tag = "2")]
     pub(crate) need: Option<Cost>,
-    /// Why the cluster has refused that.
+    /// Why the cluster has refused that grant; empty if it has not.
     #[prost(string, tag = "3")]
     pub parked: String,
-    /// When the provider takes requests again, since the boot; else 0.
+    /// When the provider accepts requests again, in milliseconds since boot; 0 if the request does not wait for that.
     #[prost(uint64, tag = "4")]
     pub until_ms: u64,
     #[prost(uint64, tag = "5")]
@@ -127,7 +129,7 @@ pub(crate) fn try_lock(route: &Path) -> io::Result<Option<File>> {
     }
 }
 
-/// A missing file is an empty one. So is a damaged one: only a power cut does that, and no runner survives it.
+/// Reads a missing or damaged file as an empty message. Only a power cut damages a file, and no runner survives that.
 pub(crate) fn read<T: Message + Default>(path: &Path) -> io::Result<T> {
     match fs::read(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -135,7 +137,7 @@ pub(crate) fn read<T: Message + Default>(path: &Path) -> io::Result<T> {
     }
 }
 
-/// Atomic for readers. Not synced: it matters only while runners are running.
+/// Replaces a file atomically. It is not synced, since it matters only while runners are running.
 pub(crate) fn write(path: &Path, message: &impl Message) -> io::Result<()> {
     let new = path.with_extension(std::process::id().to_string());
     fs::write(&new, message.encode_to_vec())?;

@@ -1,5 +1,7 @@
-//! S9: records the requests of one runner through one process. Each has a one-sector slot, written with its estimate before it is sent
-//! and overwritten with its count, so the count needs no new disk space and a crash leaves one or the other.
+//! The ledger: the file in which one process of the model proxy records the requests of one runner. The agent sums up all ledgers
+//! of a runner for its reports. Each request has a slot of one disk sector, which is written with the estimated usage before the
+//! request is sent, and later overwritten with the real count. So the count needs no new disk space, and a crash leaves either
+//! the estimate or the count (rule S9 in docs/protocol.md).
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -23,7 +25,7 @@ const SLOTS_AHEAD: usize = 64;
 pub(crate) struct Slot {
     #[prost(message, required, tag = "1")]
     pub(crate) item: UsageItem,
-    /// All zero for one that the provider did not take.
+    /// All zero for a request that the provider did not accept.
     #[prost(message, required, tag = "2")]
     pub(crate) usage: Usage,
     #[prost(uint64, tag = "3")]
@@ -33,7 +35,7 @@ pub(crate) struct Slot {
     pub(crate) running: Option<Cost>,
 }
 
-/// Its file is locked for as long as a slot may still change.
+/// A ledger that is open for writing. Its file is locked for as long as a slot may still change.
 #[derive(Debug)]
 pub(crate) struct Ledger {
     file: Arc<File>,
@@ -89,7 +91,7 @@ impl Position {
     }
 }
 
-/// None past the last slot.
+/// Reads the slot at `offset`; `None` past the last slot.
 fn sector(file: &File, offset: u64) -> io::Result<Option<[u8; SLOT_BYTES]>> {
     let mut bytes = [0; SLOT_BYTES];
     let length = file.read_at(&mut bytes, offset)?;
@@ -108,18 +110,20 @@ pub(crate) struct Tally {
     ledgers: BTreeMap<String, Progress>,
 }
 
+/// How far one ledger has been read, and its sums so far.
 #[derive(Debug, Default)]
 struct Progress {
     next: u64,
-    /// By offset.
+    /// The most that each request in flight can cost, by the offset of its slot.
     running: BTreeMap<u64, Cost>,
-    /// One for each item, with the time of the newest.
+    /// One sum for each `UsageItem` (model and account), with the time of its newest request.
     sums: Vec<Slot>,
     unsynced: bool,
 }
 
 impl Tally {
-    /// `durable`: the sums will be reported, so a power cut must not bring back the estimates that they have replaced.
+    /// Reads what the ledgers have gained. Pass `durable` if the sums will be reported: the files are then synced, so that a
+    /// power cut cannot bring back estimates that were replaced.
     pub(crate) fn refresh(&mut self, route: &Path, durable: bool) -> io::Result<()> {
         for entry in fs::read_dir(route)? {
             let entry = entry?;
@@ -145,11 +149,12 @@ impl Tally {
         sums.map(|sum| cost(&sum.item, sum.usage)).fold(Cost::default(), plus)
     }
 
-    /// None while no request is in flight.
+    /// The most that the requests in flight can cost; `None` if there are none.
     pub(crate) fn running(&self) -> Option<Cost> {
         self.ledgers.values().flat_map(|progress| progress.running.values().copied()).reduce(plus)
     }
 
+    /// What has been spent, plus the most that the requests in flight can cost.
     pub(crate) fn taken(&self) -> Cost {
         plus(self.spent(), self.running().unwrap_or_default())
     }

@@ -1,16 +1,17 @@
 //! The model proxy of a host: it holds the API keys, counts what sessions spend, and makes requests wait for budgets and for
 //! the limits of providers. See docs/budgets.md.
 //!
-//! Agent and proxy share only files, so either may die at any time:
+//! The agent and the proxy share only files, so either may die at any time. A grant is a part of a budget that the host may spend
+//! without asking the cluster.
 //!
 //! ```text
-//! lock, port, program        the listening socket, and what shall serve it   written by the agent
+//! lock, port, program        the listening socket, and the binary to run     written by the agent
 //! prices                     the cluster's price list                        the agent
 //! routes/RUNNER/route        where its requests go                           the agent
 //!               terms        its grants                                      the agent
-//!               ledger-ID    its requests, a file for each process (S9)      the proxy
+//!               ledger-ID    its requests, a file for each proxy process     the proxy
 //!               waiting      its oldest request that waits                   the proxy
-//!               limits       what the provider last said                     the proxy
+//!               limits       the rate limits that the provider last reported the proxy
 //! ```
 
 mod admit;
@@ -33,7 +34,8 @@ pub use files::{Dir, Waiting};
 pub use report::{Reporter, estimate};
 pub use route::{Provider, Route, Variables, choose_accounts, is_login, set_aside};
 
-/// S8: whether the runner of this name has ended, or has reached its deadline.
+/// Tells whether the runner of this name has ended, or has reached the deadline by which it must stop without contact to the
+/// cluster. No request is sent for it after that (rule S8 in docs/protocol.md).
 pub type IsOver = fn(&Dir, &str) -> bool;
 
 /// The logic that admits, counts and reports requests without a socket, for callers that run it on a clock other than the machine's: the
@@ -77,7 +79,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Short enough for a slot of the ledger.
+/// Shortens a name so that it fits a 512-byte record of the ledger, and replaces control characters.
 fn name(text: &str) -> String {
     text[..text.floor_char_boundary(128)].replace(char::is_control, " ")
 }

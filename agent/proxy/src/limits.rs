@@ -5,9 +5,9 @@ use jiff::fmt::rfc2822::DateTimeParser;
 use jiff::{SignedDuration, Timestamp};
 use stratavore_proto::v1::RateWindow;
 
-/// A provider that keeps saying "now" is not asked in a loop.
+/// The shortest wait, so that a provider that keeps answering "retry now" is not asked in a tight loop.
 const WAIT_MS_MIN: u64 = 1000;
-/// The longest window is a week. A longer wait should be reported to the user.
+/// The longest rate-limit window is a week. A refusal with a longer wait is passed on to the user instead.
 const WAIT_MS_MAX: u64 = 8 * 86_400_000;
 const WINDOWS_MAX: usize = 16;
 
@@ -19,7 +19,8 @@ fn number(headers: &HeaderMap, name: &str) -> Option<f64> {
     text(headers, name)?.parse().ok().filter(|number| *number >= 0.0)
 }
 
-/// Instants count from the answer's own date: the host's clock may be wrong.
+/// The milliseconds until the time in the header `name`. An absolute time is compared with the response's `date` header, since
+/// the host's clock may be wrong.
 fn from_now(headers: &HeaderMap, name: &str, unix_ms: u64) -> Option<u64> {
     let date =
         |text: &str| DateTimeParser::new().parse_timestamp(text).or_else(|_| text.parse::<Timestamp>()).ok();
@@ -36,9 +37,9 @@ fn from_now(headers: &HeaderMap, name: &str, unix_ms: u64) -> Option<u64> {
     Some(ms.try_into().unwrap_or(0))
 }
 
-/// How long a refusal says to wait, if it does.
+/// How long a rate-limit response says to wait; `None` for any other response.
 pub(crate) fn wait_ms(status: u16, headers: &HeaderMap, unix_ms: u64) -> Option<u64> {
-    // The end of a subscription's window is in every answer, also in refusals for other reasons.
+    // Every response names the end of a subscription's window, so that time counts only if the status header says "rejected".
     let is_spent = text(headers, "anthropic-ratelimit-unified-status") == Some("rejected");
     let reset = || from_now(headers, "anthropic-ratelimit-unified-reset", unix_ms).filter(|_| is_spent);
     let exact = number(headers, "retry-after-ms").map(|ms| ms.ceil() as u64);
@@ -46,7 +47,7 @@ pub(crate) fn wait_ms(status: u16, headers: &HeaderMap, unix_ms: u64) -> Option<
     (matches!(status, 429 | 529) && wait <= WAIT_MS_MAX).then_some(wait.max(WAIT_MS_MIN))
 }
 
-/// With times since the boot.
+/// How much is left of each rate-limit window. Reset times are in milliseconds since boot.
 pub(crate) fn windows(headers: &HeaderMap, unix_ms: u64, boot_ms: u64) -> Vec<RateWindow> {
     let window = |header: &str| {
         let rest =

@@ -1,5 +1,6 @@
-//! Relays one request: it waits for its turn, is sent, and its response is returned unchanged. When the program disconnects, all of this
-//! is dropped at whatever stage it is in.
+//! Relays one model request from a runner's program to the provider, and returns the response unchanged. The request first waits
+//! until rate limits and budgets admit it, and is recorded in the ledger, the file of what each request has cost. When the
+//! program disconnects, the work is dropped at whatever stage it is in.
 
 use std::io;
 use std::pin::pin;
@@ -26,24 +27,24 @@ use crate::serve::Proxy;
 use crate::usage::{self, Counter, Question};
 use crate::{ENDED, Provider, boot_ms, limits, random, unix_ms, upstream};
 
-/// Twice what providers accept.
+/// Twice the size that providers accept.
 const BODY_BYTES_MAX: usize = 64 << 20;
 /// How much of a request's announced size is reserved before the body arrives.
 const RESERVED_BYTES_MAX: u64 = 4 << 20;
-/// Programs give up a stream that is silent for minutes.
+/// The interval of keep-alive events for a waiting request, since programs abandon a stream that is silent for minutes.
 const PING: Duration = Duration::from_secs(10);
 const LOOK_MIN: Duration = Duration::from_millis(20);
 const LOOK_MAX: Duration = Duration::from_millis(500);
-/// Last parts of the paths that cost tokens.
+/// The last path segments of the API calls that cost tokens.
 const METERED: [&str; 5] = ["messages", "responses", "compact", "completions", "embeddings"];
 const EVENTS: &str = "text/event-stream";
 
 pub(crate) type HttpResponse = Response<BoxStream<'static, io::Result<Bytes>>>;
 
 enum Failure {
-    /// Ends the turn, with a sentence for the person.
+    /// The program must not retry. The text is shown to the user.
     Final(String),
-    /// The program tries again.
+    /// The program should retry.
     Passing(String),
 }
 
@@ -73,7 +74,7 @@ struct Exchange {
     body: Bytes,
     has_key: bool,
     is_metered: bool,
-    /// It waits here, and not for the provider's answer.
+    /// Whether the request is waiting in the proxy, rather than for the provider's response.
     is_held: Arc<AtomicBool>,
 }
 
@@ -82,7 +83,7 @@ pub(crate) async fn answer(proxy: Arc<Proxy>, request: Request<Incoming>) -> Htt
     let Some((runner, provider, path)) = proxy.find(head.uri.path()) else {
         return refusal(StatusCode::NOT_FOUND, "this address belongs to no session of this host");
     };
-    // Codex then does without a WebSocket, which could not be counted.
+    // A WebSocket's tokens could not be counted. Codex falls back to plain HTTP after this refusal.
     if head.headers.contains_key(UPGRADE) {
         return refusal(StatusCode::UPGRADE_REQUIRED, "the model proxy speaks plain HTTP only");
     }
@@ -118,7 +119,7 @@ pub(crate) async fn answer(proxy: Arc<Proxy>, request: Request<Incoming>) -> Htt
         ..UsageItem::default()
     };
     let query = head.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
-    // Some clients take the version for a part of the URL that they are given.
+    // Some clients expect the API version to be part of the base URL, and so leave it out.
     let version = if !endpoint.given && path == "messages" { "v1/" } else { "" };
     let url = format!("{}/{version}{path}{query}", endpoint.url.trim_end_matches('/'));
     let last = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
@@ -157,7 +158,8 @@ pub(crate) async fn answer(proxy: Arc<Proxy>, request: Request<Incoming>) -> Htt
     }
 }
 
-/// Into one buffer, so that the connection needs no more than its own.
+/// Reads the whole body into one buffer, so that the connection's own buffer can stay small. `None` if it is incomplete or too
+/// large.
 async fn whole(mut body: Incoming) -> Option<Bytes> {
     let mut all = Vec::with_capacity(body.size_hint().lower().min(RESERVED_BYTES_MAX) as usize);
     while let Some(frame) = body.frame().await {
@@ -176,7 +178,7 @@ fn held_back(mut body: Bytes, release: oneshot::Receiver<()>) -> reqwest::Body {
     reqwest::Body::wrap(StreamBody::new(stream::iter([Ok(Frame::data(body))]).chain(last.into_stream())))
 }
 
-/// A request's entry, and the sync of it that has begun.
+/// A request's ledger entry, and the task that is syncing it to disk.
 type Admitted = (Box<Entry>, JoinHandle<io::Result<()>>);
 
 impl Exchange {
@@ -184,8 +186,9 @@ impl Exchange {
         self.client.request(self.method.clone(), &self.url).headers(self.headers.clone())
     }
 
-    /// S9: no provider acts on a request that lacks a byte, so the other bytes and the connection need not wait for the disk. None if
-    /// another request was told to wait meanwhile.
+    /// Sends the request, but holds back its last byte until the ledger entry is on disk (rule S9 in docs/protocol.md). No
+    /// provider acts on an incomplete request, so connecting and sending can overlap with the sync. Returns `None` if the
+    /// provider has rate-limited another request meanwhile.
     async fn send(
         &self,
         (mut entry, synced): Admitted,
@@ -195,7 +198,7 @@ impl Exchange {
         let mut sending =
             pin!(future::maybe_done(request.body(held_back(self.body.clone(), released)).send()));
         let meanwhile = async {
-            // Without a body the head is the whole request.
+            // Without a body there is no byte to hold back, so nothing is sent before the sync.
             if !self.body.is_empty() {
                 sending.as_mut().await;
             }
@@ -258,7 +261,8 @@ impl Exchange {
         }
     }
 
-    /// S8: the last check before the request is sent, since the ledger may have taken long, and not all requests are in it.
+    /// Fails if the runner has ended or passed its deadline (rule S8). This is checked again just before sending, since writing
+    /// the ledger may have taken long, and requests that cost no tokens skip admission.
     fn check_fence(&self) -> Result<(), Failure> {
         match (self.proxy.is_over)(&self.proxy.dir, &self.ticket.runner.name) {
             true => Err(Failure::Final(ENDED.into())),
@@ -266,6 +270,7 @@ impl Exchange {
         }
     }
 
+    /// Waits until rate limits and budgets admit the request.
     async fn admitted(&self, not_before: u64) -> Result<Admitted, Failure> {
         let (gate, began) = (self.proxy.gate(&self.ticket.item), Instant::now());
         loop {
@@ -282,7 +287,7 @@ impl Exchange {
                 position.map_or(Ok(()), |position| position.sync())
             });
             let until = match verdict.await.map_err(io::Error::other)?? {
-                // Another request was told to wait while this one was written down.
+                // The provider rate-limited another request while this one was being recorded.
                 AdmitDecision::Go(_) if gate.until() > boot_ms() => gate.until(),
                 AdmitDecision::Go(entry) => return Ok((entry, synced)),
                 AdmitDecision::Refused(why) => return Err(Failure::Final(why)),
@@ -302,7 +307,7 @@ impl Exchange {
         }
     }
 
-    /// Until when the answer says to wait.
+    /// Records the rate limits in the response's headers. Returns until when to wait, if the request was rate-limited.
     fn note_limits(&self, response: &reqwest::Response) -> Option<u64> {
         let (headers, now, item) = (response.headers(), boot_ms() + 1, &self.ticket.item);
         let until = limits::wait_ms(response.status().as_u16(), headers, unix_ms()).map(|wait| now + wait);
@@ -328,7 +333,7 @@ fn relayed(mut response: reqwest::Response, entry: Option<Box<Entry>>) -> HttpRe
     let chunks = stream::unfold((response, entry), |(mut response, mut entry)| async move {
         let chunk = response.chunk().await.map_err(io::Error::other).transpose();
         let bytes = chunk.as_ref().and_then(|chunk| chunk.as_deref().ok());
-        // S9: before the last byte goes back.
+        // The final count must be on disk before the last byte reaches the program (rule S9).
         if let Some(position) = entry.take_if(|entry| entry.follow(bytes)).map(|entry| entry.position.clone())
         {
             spawn_blocking(move || position.sync()).await.ok();
@@ -340,8 +345,8 @@ fn relayed(mut response: reqwest::Response, entry: Option<Box<Entry>>) -> HttpRe
     answer
 }
 
-/// Starts the stream before the provider does. A refusal then breaks the stream, and the program receives the refusal on its next
-/// attempt.
+/// Starts an event stream with keep-alive pings while the request still waits. The status is then already sent, so an error
+/// breaks the stream, and the program receives the error on its next attempt.
 fn pinging(answer: BoxFuture<'static, HttpResponse>, api: &str) -> HttpResponse {
     let ping =
         if api == "completions" { ": ping\n\n" } else { "event: ping\ndata: {\"type\": \"ping\"}\n\n" };

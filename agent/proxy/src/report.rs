@@ -1,4 +1,6 @@
-//! The agent's side: builds a report to the cluster from a runner's files, and stores the reply as the runner's terms. All calls block.
+//! The agent's side of the model proxy: builds a usage report for the cluster from a runner's files, and stores the reply as the
+//! runner's terms. The terms hold its grants, the parts of a budget that the host may spend without asking. The usage comes from
+//! ledgers, the files that record each request. All calls block.
 
 use std::io;
 use std::path::PathBuf;
@@ -10,25 +12,27 @@ use crate::ledger::{Ledger, Slot, Tally};
 use crate::usage::{Tokens, price_of};
 use crate::{Clocks, Dir, Route, unix_ms};
 
-/// The ledger that the agent writes.
+/// The name of the ledger in which the agent records usage estimated from transcripts.
 const TRANSCRIPT: &str = "transcript";
-/// The same time comes back a little different with each answer, which is not worth a write.
+/// A grant's expiry differs a little with each reply. A change below this is not worth rewriting the file.
 const JITTER_MS: u64 = 1000;
-/// P5: a host's clock may run this much slow. Over a day without contact that is a quarter of an hour.
+/// A host's clock may run slow by one part in this many (rule P5 in docs/protocol.md), so grants are shortened accordingly. Over
+/// a day without contact that is a quarter of an hour.
 const SLOW_BY_ONE_IN: u64 = 100;
 
-/// Reports for one runner. A new instance reports the same.
+/// Builds the reports for one runner. The totals come from files, so a restarted agent reports the same totals.
 #[derive(Debug)]
 pub struct Reporter {
     path: PathBuf,
     route: Route,
     clocks: Clocks,
     tally: Tally,
+    /// The provider's rate limits that the cluster has already received.
     told_limits: Limits,
     sent: Sent,
 }
 
-/// What the last report was made of.
+/// The values on which the last report was based.
 #[derive(Debug, Default)]
 struct Sent {
     at_ms: u64,
@@ -55,7 +59,7 @@ impl Reporter {
             .is_some_and(|waiting| waiting.ticket != self.sent.ticket)
     }
 
-    /// Whether the grants should be returned, for new ones or permanently.
+    /// Whether the grants should be returned to the cluster, either in exchange for new ones or permanently.
     fn would_return(&self, terms: &Terms, waiting: &Waiting, now: u64) -> bool {
         let is_recalled = || terms.given.allowances.iter().any(|allowance| allowance.recalled);
         match waiting.need {
@@ -64,8 +68,8 @@ impl Reporter {
         }
     }
 
-    /// Grants that it returns are unusable from here on. Never waits for the proxy: while the proxy is admitting a request, the grants
-    /// are kept.
+    /// Builds the next report. Grants that the report returns are unusable from here on. Never waits for the proxy: while the
+    /// proxy is admitting a request, the grants are kept.
     pub fn report(&mut self, has_ended: bool) -> io::Result<UsageReport> {
         self.tally.refresh(&self.path, true)?;
         let (terms, now): (Terms, _) = (files::read(&self.path.join(TERMS))?, (self.clocks.boot_ms)());
@@ -75,7 +79,7 @@ impl Reporter {
             if let Some(lock) = files::try_lock(&self.path)? {
                 files::write(&self.path.join(TERMS), &Terms { returned: true, ..terms })?;
                 drop(lock);
-                // With what was admitted just before.
+                // Read again, to include the requests admitted just before the lock was taken.
                 self.tally.refresh(&self.path, true)?;
                 asks = true;
             } else {
@@ -85,7 +89,7 @@ impl Reporter {
         let running = self.tally.running();
         let ask = asks.then_some(GrantAsk { revision, running, next: waiting.need });
         let limits: Limits = files::read(&self.path.join(LIMITS))?;
-        // Older ones may be from another boot.
+        // Limits older than a minute are skipped, since their times may be from another boot.
         let is_news = |limit: &&RateLimit| {
             !self.told_limits.all.contains(limit) && now.abs_diff(limit.seen_ms) < 60_000
         };
@@ -115,7 +119,8 @@ impl Reporter {
         self.told_limits = self.sent.limits.clone();
         let (before, Sent { at_ms, spent, ticket, .. }): (Terms, _) =
             (files::read(&self.path.join(TERMS))?, &self.sent);
-        // A grant counts from the request and a wait from the reply, so delays err on the safe side.
+        // A grant's duration counts from when the report was made, and a wait from when the reply came, so delays err on the safe
+        // side.
         for allowance in &mut given.allowances {
             allowance.amount =
                 allowance.amount.saturating_add(if allowance.usd { spent.micro_usd } else { spent.tokens });
@@ -132,10 +137,12 @@ impl Reporter {
     }
 }
 
+/// Returns a time from `before` that is within `JITTER_MS` of `time`, or else `time`.
 fn steady(time: u64, mut before: impl Iterator<Item = u64>) -> u64 {
     before.find(|old| old.abs_diff(time) < JITTER_MS).unwrap_or(time)
 }
 
+/// Converts times since boot to durations from `now`.
 fn from_now(mut limit: RateLimit, now: u64) -> RateLimit {
     limit.until_ms = limit.until_ms.saturating_sub(now);
     for window in limit.windows.iter_mut().filter(|window| window.resets_ms != 0) {
@@ -144,8 +151,8 @@ fn from_now(mut limit: RateLimit, now: u64) -> RateLimit {
     limit
 }
 
-/// Charges what a session's transcripts have gained, unless its requests go through the proxy. The first call for a runner
-/// says what they had before it.
+/// Records the usage that a session's transcripts have gained, unless its requests go through the proxy. The first call for a
+/// runner only stores the baseline: the usage that the transcripts had before the runner started.
 pub fn estimate(dir: &Dir, runner: &str, model: &str, transcripts: Usage) -> io::Result<()> {
     let Some(route) = dir.route(runner).filter(Route::is_metered) else { return Ok(()) };
     let (path, mut tally) = (dir.of(runner), Tally::default());

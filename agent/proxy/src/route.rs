@@ -1,4 +1,5 @@
-//! Which accounts a runner uses, and what it gets in place of their keys.
+//! A runner's route through the model proxy: which provider accounts and URLs the runner uses. The agent creates the route, and
+//! changes the runner's environment to point at the proxy.
 //!
 //! The runner gets each key encrypted, and its route holds the decryption key. So a restarted proxy needs no agent and no node, the host
 //! stores no key, and anything a runner prints is useless elsewhere and after the runner ends.
@@ -16,19 +17,22 @@ use crate::random;
 
 pub(crate) const SEALED_KEY_PREFIX: &str = "sk-stratavore-";
 const SUBSCRIPTION: &str = "CLAUDE_CODE_OAUTH_TOKEN";
-/// Claude Code gives a request up after ten minutes, and a turn after ten of those. The proxy watches for silence instead.
+/// Switches off Claude Code's timeouts, since a request may wait long in the proxy. By default it abandons a request after ten
+/// minutes, and a turn after ten such requests. The proxy detects a silent provider instead.
 const TIMEOUT: [(&str, &str); 2] = [("API_TIMEOUT_MS", "2147483647"), ("CLAUDE_ENABLE_STREAM_WATCHDOG", "0")];
 
-/// An environment.
+/// Environment variables by name.
 pub type Variables = BTreeMap<String, String>;
 
 /// An API that programs can be pointed at.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Provider {
     pub(crate) name: &'static str,
+    /// The environment variable that holds the base URL.
     endpoint: &'static str,
+    /// The base URL if that variable is not set.
     usual: &'static str,
-    /// The first one that is set is used.
+    /// The environment variables that can hold a login. The first one that is set is used.
     logins: &'static [&'static str],
 }
 
@@ -55,17 +59,18 @@ impl Provider {
         self.logins.iter().copied().filter(|name| *name != SUBSCRIPTION)
     }
 
-    /// Whether a variable is one of its logins, or a member of such a pool.
+    /// Whether a variable is one of this provider's logins, or a member `LOGIN__NAME` of a pool of them.
     fn has_login(self, name: &str) -> bool {
         self.logins.contains(&name.split("__").next().unwrap_or(name))
     }
 
-    /// The variable with the URL that the proxy's has replaced; empty if none was given.
+    /// The name of the variable that keeps the original base URL once the proxy's has replaced it. Its value is empty if none was
+    /// given.
     fn replaced(self) -> String {
         format!("STRATAVORE_REPLACED_{}", self.endpoint)
     }
 
-    /// Whether the environment had named a URL before it was pointed at the proxy; none if it was not.
+    /// Whether the environment named a URL before it was pointed at the proxy; `None` if it was not pointed at the proxy.
     pub fn had_url(self, env: &Variables) -> Option<bool> {
         env.get(&self.replaced()).map(|url| !url.is_empty())
     }
@@ -83,12 +88,13 @@ impl Provider {
     }
 }
 
-/// Whether the proxy has to look at an environment with this variable.
+/// Whether this environment variable holds a login for a model provider.
 pub fn is_login(name: &str) -> bool {
     Provider::ALL.iter().any(|provider| provider.has_login(name))
 }
 
-/// For a program that keeps the logins which a person has typed: takes them out, with all other keys of their providers.
+/// Returns the logins in `typed`, the variables that a person gave explicitly, and removes all API keys of the same providers
+/// from `env`. The caller uses this for a program that receives those logins directly.
 pub fn set_aside(env: &mut Variables, mut typed: Variables) -> Variables {
     typed.retain(|name, _| is_login(name));
     for provider in Provider::ALL {
@@ -107,8 +113,9 @@ fn hash(parts: [&str; 2]) -> String {
     HEXLOWER.encode(digest(&SHA256, parts.join("\0").as_bytes()).as_ref())
 }
 
-/// Replaces each pool `LOGIN__A`, `LOGIN__B` by one `LOGIN`, unless the provider has a plain one; says which member that is.
-/// By rendezvous hashing, so a session has the same account on every host and keeps its prompt cache.
+/// Replaces each pool of accounts `LOGIN__A`, `LOGIN__B` by one `LOGIN`, unless the provider already has a plain login. Returns
+/// the chosen member for each login. The choice uses rendezvous hashing, so a session has the same account on every host and
+/// keeps its prompt cache.
 pub fn choose_accounts(env: &mut Variables, session: &str) -> Variables {
     let mut chosen = Variables::new();
     for provider in Provider::ALL {
@@ -125,7 +132,8 @@ pub fn choose_accounts(env: &mut Variables, session: &str) -> Variables {
     chosen
 }
 
-/// One epoch of a runner, or one `exec`. Without endpoints its usage is estimated, without a session it is not counted.
+/// The route of one start (epoch) of a runner, or of one `exec`. A route without endpoints does not use the proxy, and its usage
+/// is estimated from transcripts. The usage of a route without a session is not counted.
 #[derive(Clone, PartialEq, Message)]
 pub struct Route {
     #[prost(string, tag = "1")]
@@ -134,12 +142,12 @@ pub struct Route {
     pub(crate) epoch: Epoch,
     #[prost(string, tag = "3")]
     pub(crate) project: String,
-    /// In its URL.
+    /// The secret in the proxy URL that the runner gets.
     #[prost(string, tag = "4")]
     pub(crate) secret: String,
     #[prost(bytes = "vec", tag = "5")]
     cipher_key: Vec<u8>,
-    /// Of the program itself.
+    /// The account that the runner's own agent program uses.
     #[prost(string, tag = "6")]
     pub(crate) account: String,
     #[prost(btree_map = "string, message", tag = "7")]
@@ -154,10 +162,10 @@ pub(crate) struct Endpoint {
     pub(crate) url: String,
     #[prost(string, tag = "2")]
     pub(crate) account: String,
-    /// The runner's environment has named the URL.
+    /// Whether the runner's environment named the URL.
     #[prost(bool, tag = "3")]
     pub(crate) given: bool,
-    /// Key, URL and network are the host's.
+    /// Whether key, URL and network settings come from the host instead of the runner's environment.
     #[prost(bool, tag = "4")]
     of_host: bool,
     #[prost(message, required, tag = "5")]
@@ -175,7 +183,7 @@ pub(crate) struct Network {
     pub(crate) ca_file: String,
     #[prost(bool, tag = "4")]
     pub(crate) tls: bool,
-    /// In place of `ca_file`, where the proxy has more rights than the runner.
+    /// The certificates themselves. Used in place of `ca_file` where the proxy may read files that the runner may not.
     #[prost(bytes = "vec", tag = "5")]
     pub(crate) ca_bundle: Vec<u8>,
 }
@@ -199,7 +207,7 @@ impl Network {
 }
 
 impl Route {
-    /// `host` names the account of a program that brings its login itself.
+    /// The name `host` goes into the account name for a program that has its own stored login.
     pub fn new(session: &str, epoch: Epoch, project: &str, host: &str) -> io::Result<Self> {
         Ok(Self {
             session: session.into(),
@@ -212,8 +220,8 @@ impl Route {
         })
     }
 
-    /// Finds accounts and endpoints for a program that is known to speak to `own`. `members` are from
-    /// [`choose_accounts`]; without `of_host`, the host's own keys, there is no proxy.
+    /// Chooses the accounts and endpoints. `own` is the provider that the runner's program is known to use. `members` is the
+    /// result of [`choose_accounts`]. `of_host` holds the host's own keys; `None` means that the proxy is switched off.
     pub fn plan(
         &mut self,
         own: Option<Provider>,
@@ -246,7 +254,7 @@ impl Route {
                 (self.account, self.subscription) =
                     (account.clone(), login.is_some_and(|(name, _)| name == SUBSCRIPTION));
             }
-            // Codex speaks to another server when it has a subscription, Claude Code does not.
+            // With a subscription, Codex uses another server and so cannot be proxied. Claude Code uses the same server.
             let is_wanted = match login {
                 Some((name, _)) => name != SUBSCRIPTION || own.is_some(),
                 None => own == Some(provider) && provider == Provider::ANTHROPIC,
@@ -272,7 +280,7 @@ impl Route {
         !self.session.is_empty()
     }
 
-    /// Replaces the names of the runner's files of certificates by what `read` finds in them.
+    /// Replaces the path of each of the runner's CA files by the content that `read` returns for it.
     pub fn read_certificates(&mut self, read: impl Fn(&str) -> Vec<u8>) {
         for Endpoint { network, of_host, .. } in self.endpoints.values_mut() {
             if !*of_host && !network.ca_file.is_empty() {
@@ -314,7 +322,8 @@ impl Route {
         UnboundKey::new(&AES_256_GCM, &self.cipher_key).ok().map(LessSafeKey::new)
     }
 
-    /// Bound to the URL, so that it cannot be decrypted for a request to the other provider.
+    /// Encrypts a key. The result is bound to the endpoint's URL, so that it cannot be decrypted for a request to the other
+    /// provider.
     fn seal(&self, endpoint: &Endpoint, key: &str) -> io::Result<String> {
         let (nonce, mut bytes) = (random::<NONCE_LEN>()?, key.as_bytes().to_vec());
         let seal = |cipher: LessSafeKey| {

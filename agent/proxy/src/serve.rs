@@ -1,4 +1,5 @@
-//! The proxy's server process: its connections, and the state that its requests share.
+//! The model proxy's server: accepts the connections of runners, and holds the state that their requests share: each runner's
+//! route (its providers and accounts), the HTTP clients, and the waits for providers' rate limits.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -28,14 +29,15 @@ use crate::route::Network;
 use crate::{Clocks, Dir, IsOver, boot_ms, locked, relay, upstream, watchdog};
 
 const CONNECTIONS_MAX: usize = 16_384;
-/// A buffer keeps its peak size for as long as the response streams.
+/// The limit for a connection's buffer. It is small because a buffer keeps its peak size for as long as the response streams.
 const BUFFER_BYTES_MAX: usize = 12 * 1024;
-/// Longer than programs keep an idle connection, so that they are the ones to close it.
+/// The idle timeout. It is longer than programs keep an idle connection, so that they are the ones to close it.
 const IDLE: Duration = Duration::from_secs(600);
 const TEND: Duration = Duration::from_secs(1);
-/// Delay between two requests that have waited for a provider.
+/// The delay between two requests that have waited for a rate limit.
 const SPACING: Duration = Duration::from_millis(100);
-/// A limit of several days may end early through a payment. It holds back sessions that were not refused themselves only this long.
+/// The longest that a rate limit holds back sessions that were not refused themselves. A limit of several days may end early
+/// through a payment.
 const SHARED_WAIT_MS: u64 = 3_600_000;
 
 #[derive(Debug)]
@@ -44,11 +46,11 @@ pub(crate) struct Proxy {
     pub(crate) is_over: IsOver,
     runners: Mutex<BTreeMap<String, Arc<Runner>>>,
     clients: Mutex<BTreeMap<Network, reqwest::Client>>,
-    /// By account and model, as providers limit.
+    /// One gate for each account and model, since providers limit each such pair separately.
     gates: Mutex<BTreeMap<(String, String), Arc<Gate>>>,
 }
 
-/// Where requests wait for a provider.
+/// Holds requests back until a provider's rate limit ends. Times are in milliseconds since boot.
 #[derive(Debug, Default)]
 pub(crate) struct Gate {
     until_ms: AtomicU64,
@@ -64,7 +66,7 @@ impl Gate {
         self.until_ms.fetch_max(until_ms.min(boot_ms() + SHARED_WAIT_MS), Ordering::Relaxed);
     }
 
-    /// One request at a time, so that a new refusal stops the later ones.
+    /// Lets waiting requests through one at a time, so that a new refusal stops the later ones.
     pub(crate) async fn turn(&self) {
         let _first = self.queue.lock().await;
         if self.until() <= boot_ms() {
@@ -100,6 +102,7 @@ impl Proxy {
         Arc::clone(locked(&self.gates).entry((item.account.clone(), item.model.clone())).or_default())
     }
 
+    /// Drops the runners whose directory is gone, and the clients and gates that are no longer in use.
     fn forget(&self) {
         let mut runners = locked(&self.runners);
         runners.retain(|_, runner| runner.path.exists());

@@ -46,7 +46,7 @@ impl Host {
         Self::with(|_| Variables::new())
     }
 
-    /// With more variables, made from the provider's address.
+    /// Like `new`, with more environment variables, which `more` builds from the mock provider's address.
     fn with(more: impl FnOnce(std::net::SocketAddr) -> Variables) -> Self {
         let (files, runtime) = (tempfile::tempdir().unwrap(), tokio::runtime::Runtime::new().unwrap());
         let (dir, provider) = (Dir(files.path().into()), TcpListener::bind("127.0.0.1:0").unwrap());
@@ -76,7 +76,7 @@ impl Host {
         }
     }
 
-    /// In HTTP/1.0, whose answers have no framing.
+    /// Sends a request as the program. It uses HTTP/1.0, so the response is not chunked.
     fn ask(&self) -> TcpStream {
         self.ask_for("messages?beta=true")
     }
@@ -96,7 +96,7 @@ impl Host {
         stream
     }
 
-    /// Takes the next request; the answer ends when the stream is dropped.
+    /// Accepts the next request as the provider, and starts the response. The response ends when the stream is dropped.
     fn answer(&self, head: &str, body: &str) -> (TcpStream, String) {
         let (mut stream, _) = eventually(|| self.provider.accept().ok());
         let request = until(&stream, BODY);
@@ -125,7 +125,7 @@ fn until(mut stream: impl Read, end: &str) -> String {
     text
 }
 
-/// Input, output, and whether they are estimated.
+/// The reported input tokens and output tokens, and whether they are estimated.
 fn totals(dir: &Dir, runner: &str) -> Vec<(u64, u64, bool)> {
     let totals = Reporter::new(dir, runner).unwrap().report(false).unwrap().totals;
     totals
@@ -137,7 +137,7 @@ fn totals(dir: &Dir, runner: &str) -> Vec<(u64, u64, bool)> {
 #[test]
 fn s9_the_estimate_is_written_before_a_request_leaves_and_the_count_before_its_last_byte() {
     let host = Host::new();
-    // What a proxy that is killed now leaves behind.
+    // Copies the files to another runner, and so reports what a proxy that was killed now would leave behind.
     let left = || {
         for file in host.dir.of("one").read_dir().unwrap().flatten() {
             std::fs::copy(file.path(), host.dir.of("other").join(file.file_name())).unwrap();

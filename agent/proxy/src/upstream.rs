@@ -1,4 +1,5 @@
-//! The connection to the provider: HTTP clients, and the headers that are rewritten.
+//! The model proxy's connection to the provider: HTTP clients, and the headers that are rewritten. Runners hold only encrypted
+//! (sealed) API keys, which are replaced by the real ones here.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use reqwest::{Certificate, Client, NoProxy, Proxy};
 use crate::route::{Endpoint, Network, Route, SEALED_KEY_PREFIX};
 
 const CONNECT: Duration = Duration::from_secs(30);
-/// Providers end a non-streaming response after ten minutes.
+/// The read timeout. Providers end a non-streaming response after ten minutes.
 const SILENCE: Duration = Duration::from_secs(630);
 const OF_ONE_HOP: [&str; 10] = [
     "connection",
@@ -24,7 +25,8 @@ const OF_ONE_HOP: [&str; 10] = [
     "transfer-encoding",
 ];
 
-/// The client follows no redirects, which would send the key elsewhere, and makes no retries that the ledger would miss.
+/// Builds a client that follows no redirects, which would send the key elsewhere, and makes no retries, which would not be
+/// counted.
 pub(crate) fn client(network: &Network) -> reqwest::Result<Client> {
     let mut builder = Client::builder()
         .redirect(reqwest::redirect::Policy::none())
@@ -36,13 +38,14 @@ pub(crate) fn client(network: &Network) -> reqwest::Result<Client> {
         builder =
             builder.proxy(Proxy::all(&network.proxy)?.no_proxy(NoProxy::from_string(&network.no_proxy)));
     }
-    // The programs also ignore a missing file.
+    // A missing CA file is ignored, as the agent programs do.
     let file = Some(std::path::Path::new(&network.ca_file)).filter(|path| path.is_file());
     let bundle = file.and_then(|path| std::fs::read(path).ok());
     let extra = Certificate::from_pem_bundle(bundle.as_ref().unwrap_or(&network.ca_bundle))?;
     if network.tls { builder.tls_certs_merge(extra) } else { builder.tls_certs_only(extra) }.build()
 }
 
+/// Removes the hop-by-hop headers.
 pub(crate) fn end_to_end(mut headers: HeaderMap) -> HeaderMap {
     for name in OF_ONE_HOP {
         headers.remove(name);
@@ -55,7 +58,7 @@ pub(crate) fn authorize(headers: &mut HeaderMap, route: &Route, endpoint: &Endpo
     // A compressed answer could not be counted.
     headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
     let mut has_key = false;
-    // In no other header: a provider may quote those in an error.
+    // Keys are substituted in no other header, since a provider may quote other headers in an error.
     for (name, scheme) in [("x-api-key", ""), ("authorization", "Bearer ")] {
         let said = headers.get(name).and_then(|value| value.to_str().ok()?.strip_prefix(scheme));
         if let Some(sealed) = said.filter(|said| said.starts_with(SEALED_KEY_PREFIX)) {

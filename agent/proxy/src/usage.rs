@@ -1,4 +1,5 @@
-//! Estimates a request's cost and reads the actual usage from its response, for Messages, Responses and chat completions. No I/O.
+//! Estimates a model request's cost and reads the actual usage from its response. It understands Anthropic's Messages API and
+//! OpenAI's Responses and Chat Completions APIs. No I/O.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -10,7 +11,7 @@ const BLOB_BYTES: usize = 8192;
 const OUTPUT_UNLESS_NAMED: u64 = 32_000;
 /// Limit for one event or one whole response. A longer one is relayed but not parsed.
 const LINE_BYTES_MAX: usize = 16 << 20;
-/// More in one answer is nonsense, and would empty every budget.
+/// A larger count in one response is ignored: it must be wrong, and would empty every budget.
 const TOKENS_MAX: u64 = 100_000_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -24,7 +25,7 @@ pub struct Tokens {
 }
 
 impl Tokens {
-    /// Of one request, to the nearest millionth of a dollar.
+    /// The usage of one request with these tokens, with its price rounded to a millionth of a dollar.
     pub(crate) fn priced(self, price: Option<Price>) -> Usage {
         let (Self { input, output, cache_read, cache_write, .. }, price) = (self, price.unwrap_or_default());
         let long = self.cache_write_1h.min(cache_write);
@@ -50,7 +51,7 @@ impl Tokens {
     }
 }
 
-/// Looks up the model by its name, or by the name without a date. A longer name is another model.
+/// Looks up a model's price by its name, or by the name without a date suffix. Any other suffix means a different model.
 pub(crate) fn price_of(list: &PriceList, model: &str) -> Option<Price> {
     let undated = |shape: &str| {
         let (name, date) = model.split_at_checked(model.len().checked_sub(shape.len())?)?;
@@ -59,7 +60,7 @@ pub(crate) fn price_of(list: &PriceList, model: &str) -> Option<Price> {
     list.models.get(model).or_else(|| ["-00000000", "-0000-00-00"].into_iter().find_map(undated)).copied()
 }
 
-/// As budgets count it.
+/// The cost that budgets count. Usage under a subscription costs tokens but no dollars.
 pub(crate) fn cost(item: &UsageItem, usage: Usage) -> Cost {
     let tokens = [usage.output, usage.cache_read, usage.cache_write]
         .into_iter()
@@ -74,7 +75,7 @@ pub(crate) fn plus(one: Cost, other: Cost) -> Cost {
     }
 }
 
-/// What the proxy reads of a request.
+/// The fields of a request's body that the proxy reads.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Question {
@@ -107,7 +108,7 @@ pub struct Counter {
     pub(crate) said: Tokens,
     has_input: bool,
     has_output: bool,
-    /// Each holds a token at least.
+    /// The number of delta events so far. Each holds at least one token, so this is a lower bound of the output.
     deltas: u64,
     /// The last event has come.
     pub(crate) is_over: bool,
@@ -129,14 +130,14 @@ impl Counter {
         }
     }
 
-    /// At the end of a line of a stream, and of any answer.
+    /// Parses the buffered bytes. Called at the end of each line of a stream, and at the end of any response.
     pub(crate) fn flush(&mut self) {
         let line = std::mem::take(&mut self.line);
         let Ok(line) = std::str::from_utf8(&line) else { return };
         let Some(data) = line.strip_prefix(if self.is_stream { "data:" } else { "" }) else { return };
         self.deltas += u64::from(data.contains("\"delta\""));
         self.is_over |= data.trim() == "[DONE]";
-        // Nearly all events have neither, and are not parsed.
+        // Nearly all events contain neither word, and are not parsed.
         if (data.contains("\"usage\"") || data.contains("\"message_stop\""))
             && let Ok(event) = serde_json::from_str(data)
         {
@@ -153,7 +154,7 @@ impl Counter {
         let number = |paths: &[&str]| {
             paths.iter().find_map(|path| usage.pointer(path)?.as_u64()).filter(|n| *n <= TOKENS_MAX)
         };
-        // OpenAI counts cached tokens within the input, Anthropic beside it.
+        // OpenAI includes cached tokens in the input count; Anthropic reports them separately.
         let cached = number(&["/input_tokens_details/cached_tokens", "/prompt_tokens_details/cached_tokens"]);
         let input =
             number(&["/input_tokens", "/prompt_tokens"]).map(|all| all.saturating_sub(cached.unwrap_or(0)));
@@ -162,7 +163,7 @@ impl Counter {
             self.said.input = 0;
         }
         self.has_output |= output.is_some() && kind != "message_start";
-        // Counts are running totals, and some gateways send zero for those that have not changed.
+        // Counts are running totals, and some API gateways send zero for those that have not changed.
         for (count, said) in [
             (&mut self.said.input, input),
             (&mut self.said.output, output),

@@ -1,6 +1,7 @@
-//! The proxy's processes. A small parent keeps the listening socket while the server process crashes or is replaced, since any process
-//! that took the port would get the runners' logins. Both have the socket as stdin and the lock as stdout, run in the proxy's directory,
-//! and exit when no runner needs them.
+//! Starts and supervises the model proxy's two processes. A small parent, the watchdog, keeps the listening socket open while the
+//! server process crashes or is replaced, since any other process that took the port would receive the runners' logins. Both
+//! processes have the socket as stdin and the lock file as stdout, run in the proxy's directory, and exit when no runner needs
+//! them.
 
 use std::fs::{self, File};
 use std::io;
@@ -20,12 +21,12 @@ use crate::{Dir, IsOver, files, serve};
 /// First argument of `stratavore-agent`.
 pub const ARGUMENT: &str = "proxy";
 const SERVE: &str = "serve";
-/// Differs from the agent's name: a user who kills the agent by name means to leave sessions running.
+/// The process name. It differs from the agent's, because a user who kills the agent by name means to leave sessions running.
 const NAME: &str = "stratavore-proxy";
 const OWN_PROGRAM: &str = "/proc/self/exe";
 const LOOK: Duration = Duration::from_millis(200);
 const BACKLOG: i32 = 4096;
-/// These threads wait for the disk.
+/// The most threads that wait for the disk.
 const BLOCKING_THREADS_MAX: usize = 16;
 
 /// Whether a running runner is pointed at the proxy.
@@ -35,8 +36,8 @@ pub fn is_needed(dir: &Dir, is_over: IsOver) -> bool {
         .any(|name| !is_over(dir, name) && dir.route(name).is_some_and(|route| route.is_proxied()))
 }
 
-/// For the agent, one call at a time: ensures that this very binary is serving, and returns the port. The port changes only with
-/// `may_move`.
+/// Ensures that a proxy is serving with the calling agent's own binary, and returns its port. Calls must not overlap. If the old
+/// port is taken, another one is chosen only if `may_move` is set.
 pub fn ensure(dir: &Dir, may_move: bool) -> io::Result<u16> {
     let own = fs::metadata(OWN_PROGRAM)?;
     let (path, identity) = (dir.0.join("program"), format!("{} {}\n", own.ino(), own.mtime()));
@@ -80,6 +81,7 @@ pub fn main(is_over: IsOver) -> ExitCode {
     ExitCode::SUCCESS
 }
 
+/// The watchdog's loop: keeps one server process running, and replaces it when the agent names another binary.
 fn keep(dir: &Dir, is_over: IsOver) {
     let (mut serving, mut retired) = (None::<(Child, String)>, Vec::<Child>::new());
     let lives = |child: &mut Child| matches!(child.try_wait(), Ok(None));
@@ -106,6 +108,7 @@ fn keep(dir: &Dir, is_over: IsOver) {
     }
 }
 
+/// The server process. After SIGTERM it finishes the responses in progress and exits.
 fn work(dir: Dir, is_over: IsOver) -> io::Result<()> {
     let listener = TcpListener::from(io::stdin().as_fd().try_clone_to_owned()?);
     listener.set_nonblocking(true)?;

@@ -1,20 +1,23 @@
-//! Answers the queries that programs send to their terminal. The emulator answers whatever it can: otherwise a program would hang at
-//! startup with no viewer attached, and get several answers with several viewers.
+//! Answers the queries that programs send to their terminal. The emulator answers whatever it can: otherwise a program would hang
+//! at startup while nobody is attached, and get several answers while several people are. Other queries are relayed to the real
+//! terminal of the attached person who types.
 
 use crate::csi::Csi;
 use crate::modes::{INSERT, Modes, NEWLINE};
 
-/// Primary device attributes: a VT220 with colour, what every program understands.
+/// Primary device attributes: a VT220 with colour, which every program understands.
 const DEVICE_ATTRIBUTES: &str = "\x1b[?62;22c";
 
-/// Secondary device attributes: xterm's type, a patch level from which programs use SGR mouse reports.
+/// Secondary device attributes: xterm's type, with a patch level high enough that programs use SGR mouse reports.
 const SECONDARY_ATTRIBUTES: &str = "\x1b[>41;354;0c";
 
-/// Foreground, background and cursor colours that are reported without a driver: light on black, as most terminals are set up.
+/// The foreground, background and cursor colours that are reported when no real terminal can answer: light on black, as in most
+/// terminals.
 const COLOURS: [(&str, &str); 3] =
     [("10", "rgb:c0c0/c0c0/c0c0"), ("11", "rgb:0000/0000/0000"), ("12", "rgb:c0c0/c0c0/c0c0")];
 
-/// `attach` filters no sequence above 256 bytes out of the output, so a longer query has reached the terminal already.
+/// The longest query that is relayed. `stratavore attach` filters only sequences up to this length out of the output, so a longer
+/// query has already reached the real terminal.
 const RELAYED_BYTES_MAX: usize = 256;
 
 /// The reply to one query.
@@ -24,7 +27,7 @@ pub enum Reply {
     Answer(String),
     /// Only a real terminal can answer this query: pixels, images, palette, clipboard.
     Relay(Vec<u8>),
-    /// A real terminal has a better answer: its own colours. Without one the program gets this answer.
+    /// A query about colours, which a real terminal answers better. If none is attached, the program gets the given answer.
     RelayOr(Vec<u8>, String),
 }
 
@@ -32,7 +35,7 @@ fn relayed(parts: [&[u8]; 3]) -> Option<Reply> {
     Some(parts.concat()).filter(|query| query.len() <= RELAYED_BYTES_MAX).map(Reply::Relay)
 }
 
-/// Programs choose their theme by these answers.
+/// Relays a query about colours, with `answer` as the fallback. Programs choose their theme by the reply.
 pub(crate) fn about_colours(query: [&[u8]; 3], answer: String) -> Reply {
     match relayed(query) {
         Some(Reply::Relay(query)) => Reply::RelayOr(query, answer),
@@ -40,7 +43,7 @@ pub(crate) fn about_colours(query: [&[u8]; 3], answer: String) -> Reply {
     }
 }
 
-/// Sizes in pixels, and the bounds of sixel images.
+/// Relays queries for sizes in pixels and for the limits of sixel images.
 pub(crate) fn relayed_csi(csi: &Csi<'_>) -> Option<Reply> {
     match (csi.prefix, csi.intermediate, csi.action) {
         (0, 0, b't') if matches!(csi.param(0), 14..=16) => relayed([b"\x1b[", csi.params, b"t"]),
@@ -49,14 +52,14 @@ pub(crate) fn relayed_csi(csi: &Csi<'_>) -> Option<Reply> {
     }
 }
 
-/// The palette, the selection's colours, and the clipboard.
+/// Relays queries for the palette, the selection's colours and the clipboard.
 pub(crate) fn relayed_osc(body: &[u8], bel: bool) -> Option<Reply> {
     let mut fields = body.split(|byte| *byte == b';');
     let asks = matches!(fields.next()?, b"4" | b"17" | b"19" | b"52") && fields.any(|field| field == b"?");
     asks.then(|| relayed([b"\x1b]", body, if bel { b"\x07" } else { b"\x1b\\" }]))?
 }
 
-/// Whether kitty's images can be shown.
+/// Relays the query whether the terminal supports kitty's image protocol.
 pub(crate) fn relayed_apc(body: &[u8]) -> Option<Reply> {
     let asks = body.strip_prefix(b"G")?.split(|byte| matches!(byte, b',' | b';')).any(|key| key == b"a=q");
     asks.then(|| relayed([b"\x1b_", body, b"\x1b\\"]))?
@@ -83,7 +86,7 @@ pub(crate) fn csi(csi: &Csi<'_>, modes: &Modes, facts: Facts) -> Option<String> 
         (b'>', 0, b'q') if csi.param(0) == 0 => {
             Some(format!("\x1bP>|stratavore({})\x1b\\", env!("CARGO_PKG_VERSION")))
         }
-        // With a parameter it is an answer; a terminal that echoes must not make us talk to ourselves.
+        // With a parameter this is a reply, not a query. Answering an echoed reply would start an endless loop.
         (b'?', 0, b'u') if csi.params.is_empty() => {
             Some(format!("\x1b[?{}u", modes.kitty_flags(facts.alternate)))
         }
@@ -114,7 +117,7 @@ fn status(what: u16, modes: &Modes, facts: Facts) -> Option<String> {
 fn private_status(what: u16, modes: &Modes, facts: Facts) -> Option<String> {
     match what {
         6 => Some(position("\x1b[?", ";1", modes, facts)),
-        // Colour scheme: dark, as the colours above.
+        // The colour scheme is dark, to match `COLOURS`.
         996 => Some("\x1b[?997;1n".into()),
         _ => None,
     }
@@ -160,7 +163,7 @@ pub(crate) fn osc(body: &[u8], bel: bool) -> Option<String> {
     (!answer.is_empty()).then_some(answer)
 }
 
-/// The answer to a device control string: settings that are known, and a clear no for all others.
+/// The answer to a device control string: the value of a known setting, or "invalid request" for all others.
 #[must_use]
 pub(crate) fn dcs(body: &[u8], modes: &Modes, facts: Facts) -> Option<String> {
     if body.starts_with(b"+q") {

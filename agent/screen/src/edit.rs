@@ -61,11 +61,12 @@ impl Screen {
         }
     }
 
+    /// The rows of the scroll region.
     fn region(&self) -> Range<u16> {
         self.modes.region.map_or(0..self.grid.size.rows, |(top, bottom)| top..bottom + 1)
     }
 
-    /// A row down, scrolling at the bottom of the region.
+    /// Moves the cursor a row down, scrolling at the bottom of the region.
     pub(crate) fn index(&mut self, eraser: &Pen) {
         if self.cursor.row + 1 == self.region().end {
             self.scroll_up(1, eraser);
@@ -74,7 +75,7 @@ impl Screen {
         }
     }
 
-    /// A row up, scrolling at the top of the region.
+    /// Moves the cursor a row up, scrolling at the top of the region.
     pub(crate) fn reverse_index(&mut self) {
         if self.cursor.row == self.region().start {
             self.grid.scroll_down(self.region(), 1, &self.pen.eraser());
@@ -83,7 +84,8 @@ impl Screen {
         }
     }
 
-    /// A region at the top feeds the scrollback too: programs with a fixed prompt below their output count on it.
+    /// Scrolls the region up. If it starts at the top row, the rows that leave go to the scrollback: programs with a fixed prompt
+    /// below their output rely on that.
     fn scroll_up(&mut self, count: u16, eraser: &Pen) {
         let keep = self.region().start == 0 && !self.is_alternate();
         self.grid.scroll_up(self.region(), count, eraser, keep);

@@ -48,7 +48,7 @@ impl Grid {
         rows.for_each(|row| self.erase(row, 0..self.size.cols, eraser));
     }
 
-    /// Moves `rows` up. `keep`: those that leave go to the scrollback.
+    /// Moves `rows` up by `count`. With `keep`, the rows that leave at the top go to the scrollback.
     pub(crate) fn scroll_up(&mut self, rows: Range<u16>, count: u16, eraser: &Pen, keep: bool) {
         if !keep {
             self.end_line_above(rows.start);
@@ -80,6 +80,7 @@ impl Grid {
         }
     }
 
+    /// Records that the line above `row` does not wrap into it.
     fn end_line_above(&mut self, row: u16) {
         match row.checked_sub(1) {
             Some(above) => self.row_mut(above).wrapped = false,

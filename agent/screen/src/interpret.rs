@@ -1,4 +1,4 @@
-//! Interprets each token of the output.
+//! Applies each token of a program's output (text, a control character or an escape sequence) to the emulated screen.
 
 use crate::Screen;
 use crate::answer::{self, Facts, Reply};
@@ -8,7 +8,7 @@ use crate::modes::{NEWLINE, ORIGIN, Saved};
 use crate::pen::Pen;
 use crate::scan::Token;
 
-/// Replies that wait to be taken: enough for a program that asks for the whole palette at once.
+/// The most replies that may be queued. It is enough for a program that asks for the whole palette at once.
 pub(crate) const REPLIES_MAX: usize = 512;
 
 impl Screen {

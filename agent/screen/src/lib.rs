@@ -1,12 +1,13 @@
 //! A terminal emulator whose whole state can be replayed on another terminal: text with all its attributes, scrollback, cursor
-//! and modes. A shim keeps one for its runner, and `attach` one that mirrors the person's terminal.
+//! and modes. The shim (the process that owns a runner's terminal) keeps one emulator for its runner, and `stratavore attach`
+//! keeps one that mirrors the person's terminal.
 //!
 //! ```text
 //! output -> scan -> interpret, edit -> grid (rows, scrollback), modes -> snapshot
 //!                       `-> answer
 //! ```
 //!
-//! Where terminals disagree, as at the right margin, it follows tmux, against which it is tested.
+//! Where terminals disagree, as at the right margin, the emulator follows tmux, against which it is tested.
 
 mod answer;
 mod csi;
@@ -35,10 +36,10 @@ pub use answer::Reply;
 pub use size::{DEFAULT_SIZE, Position, Size};
 pub use snapshot::ERASE;
 
-/// See the crate.
+/// An emulated terminal. Feed it a program's output, and take snapshots that redraw it on a real terminal.
 #[derive(Debug)]
 pub struct Screen {
-    /// The one that is shown.
+    /// The screen that is shown, main or alternate.
     grid: Grid,
     /// The main screen and its cursor, while the alternate one is shown.
     hidden: Option<(Grid, Position)>,
@@ -46,7 +47,7 @@ pub struct Screen {
     /// The program has set the cursor's column explicitly, and printed nothing since.
     placed: bool,
     pen: Pen,
-    /// What REP repeats.
+    /// The last printed character, which the REP sequence repeats.
     last: Option<char>,
     modes: Modes,
     scanner: Scanner,
@@ -107,7 +108,7 @@ impl Screen {
         self.modes.private(ORIGIN)
     }
 
-    /// Whether the output so far ends inside a character or a sequence, where nothing may be put in between.
+    /// Whether the output so far ends inside a character or an escape sequence. No other bytes may be inserted at such a point.
     #[must_use]
     pub fn is_mid_sequence(&self) -> bool {
         !self.scanner.is_ground()
@@ -156,7 +157,7 @@ impl Screen {
         });
     }
 
-    /// What it shows.
+    /// The visible text and cursor.
     #[must_use]
     pub fn text(&self) -> Text {
         Text {
@@ -175,12 +176,13 @@ impl Screen {
         self.hidden.as_ref().map_or(&self.grid, |(main, _)| main).scrollback.formatted()
     }
 
-    /// Forgets those lines.
+    /// Empties the scrollback.
     pub fn clear_scrollback(&mut self) {
         self.hidden.as_mut().map_or(&mut self.grid, |(main, _)| main).scrollback.clear();
     }
 
-    /// A runner dies with its shim, and its output must not kill it: after a panic the screen is blank.
+    /// Runs `change`, and blanks the screen if it panics. A runner dies with its shim, so a bug that its output triggers must not
+    /// propagate.
     fn guarded(&mut self, size: Size, change: impl FnOnce(&mut Self)) {
         if catch_unwind(AssertUnwindSafe(|| change(self))).is_err() {
             let mut modes = std::mem::take(&mut self.modes);

@@ -1,5 +1,5 @@
-//! The mode latch: the modes that a program sets once and expects to stay set. The grid keeps the cells; a viewer that attaches later
-//! also needs the modes, or its keyboard, mouse, paste and redraw break.
+//! Tracks the terminal modes that a program sets once and expects to stay set. A viewer (a person's terminal) that attaches later
+//! needs these modes as well as the cells, or its keyboard, mouse, paste and redraw break.
 
 use std::collections::BTreeSet;
 
@@ -43,22 +43,23 @@ pub(crate) const SYNC: u16 = 2026;
 pub(crate) const INSERT: u16 = 4;
 pub(crate) const NEWLINE: u16 = 20;
 
-/// Depth of the kitty keyboard stack; the protocol lets terminals bound it, the oldest entry goes.
+/// The depth of the kitty keyboard stack. The protocol lets terminals limit it; the oldest entry is dropped.
 const KITTY_MAX: usize = 16;
 
 /// Longest title kept, in bytes.
 const TITLE_MAX: usize = 1024;
 
-/// The latch. `Default` is a terminal just switched on.
+/// All tracked modes. `Default` is the state of a terminal that was just switched on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Modes {
     /// Private modes that differ from their default.
     flipped: BTreeSet<u16>,
-    /// Private modes the program ever set or reset: only these are sent, the others are the viewer's own business.
+    /// The private modes that the program has ever set or reset. Only these are sent; the viewer keeps its own values of the
+    /// others.
     touched: BTreeSet<u16>,
     ansi: BTreeSet<u16>,
     pub(crate) title: String,
-    /// DECSCUSR value, once there was one.
+    /// The cursor shape, if the program has set one (DECSCUSR).
     pub(crate) cursor_style: Option<u16>,
     pub(crate) keypad: bool,
     /// xterm modifyOtherKeys (resource 4).
@@ -88,7 +89,7 @@ pub(crate) struct Saved {
     pub(crate) origin: bool,
 }
 
-/// Which of G0 and G1 draw lines, and which is shifted in.
+/// Which of the character sets G0 and G1 are line-drawing sets, and whether G1 is the active one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Charsets {
     pub(crate) lines: [bool; 2],
@@ -96,7 +97,7 @@ pub(crate) struct Charsets {
 }
 
 impl Charsets {
-    /// Sequences that set both sets and the shift, whatever they were.
+    /// Writes sequences that set G0, G1 and the active set, whatever they were before.
     pub(crate) fn write(self, out: &mut Vec<u8>) {
         for (set, lines) in [(b'(', self.lines[0]), (b')', self.lines[1])] {
             out.extend_from_slice(&[0x1b, set, if lines { b'0' } else { b'B' }]);
@@ -139,7 +140,7 @@ impl Modes {
             return;
         }
         self.touched.insert(mode);
-        // One mouse protocol and one encoding at a time, as xterm has it: the last one set counts.
+        // As in xterm, only one mouse protocol and one encoding are active at a time: the last one set.
         for group in [&[9u16, 1000, 1002, 1003][..], &[1005, 1006, 1015, 1016][..]] {
             if on && group.contains(&mode) {
                 self.flipped.retain(|other| !group.contains(other));
@@ -232,7 +233,8 @@ impl Modes {
         self.modify_other_keys = value;
     }
 
-    /// Sequences that bring any terminal's keyboard stack into this state; before and after switching screens.
+    /// Writes sequences that bring any terminal's kitty keyboard stack into this state. Each screen has its own stack, so a
+    /// snapshot calls this before and after it switches screens.
     pub(crate) fn write_kitty(&self, alternate: bool, out: &mut Vec<u8>) {
         if !self.kitty_used {
             return;
@@ -243,8 +245,8 @@ impl Modes {
         }
     }
 
-    /// Every mode the program ever touched and that does not change how the snapshot is drawn, set or reset explicitly:
-    /// a viewer that fell behind may have any of them left over.
+    /// Writes every mode that the program ever touched, except those that change how the snapshot is drawn. Each is set or reset
+    /// explicitly, since a viewer that missed some output may have any of them left over.
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         let touched = || PRIVATE.iter().map(|(mode, _)| *mode).filter(|mode| self.touched.contains(mode));
         for mode in touched().filter(|mode| !self.private(*mode)) {

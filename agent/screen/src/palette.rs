@@ -14,7 +14,7 @@ enum Slot {
     Dynamic(u16),
 }
 
-/// `None` for a colour that was reset since.
+/// The colours that the program has changed. The value is `None` for a colour that it has reset since.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Palette(BTreeMap<Slot, Option<String>>);
 
@@ -48,7 +48,7 @@ impl Palette {
         self.0.insert(slot, None);
     }
 
-    /// With every colour reset.
+    /// A copy in which every changed colour is reset.
     pub(crate) fn reset(&self) -> Self {
         Self(self.0.keys().map(|slot| (*slot, None)).collect())
     }

@@ -15,7 +15,8 @@ pub(crate) const LINK_END: &[u8] = b"\x1b]8;;\x1b\\";
 enum Colour {
     #[default]
     Default,
-    /// By its own SGR number. Terminals brighten these when bold, but not their equivalents in the palette.
+    /// One of the 16 basic colours, by its SGR number. Terminals brighten these when bold, but not their equivalents in the
+    /// palette.
     Basic(u8),
     Indexed(u8),
     Rgb([u8; 3]),
@@ -24,7 +25,7 @@ enum Colour {
 /// Everything that SGR sets.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Style {
-    /// Of text, background and underline: SGR 38, 48 and 58.
+    /// The colours of text, background and underline: SGR 38, 48 and 58.
     colours: [Colour; 3],
     /// A bit for each of [`ATTRIBUTES`].
     attributes: u8,
@@ -32,7 +33,7 @@ pub(crate) struct Style {
     underline: u8,
 }
 
-/// See the module.
+/// The style and the hyperlink with which text is drawn.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Pen {
     pub(crate) style: Style,
@@ -43,7 +44,7 @@ pub(crate) struct Pen {
 impl Pen {
     pub(crate) const PLAIN: Self = Self { style: Style::PLAIN, link: None };
 
-    /// Erased cells have the background, and nothing else.
+    /// The pen for erased cells: this pen's background colour, and nothing else.
     pub(crate) const fn eraser(&self) -> Self {
         let colours = [Colour::Default, self.style.colours[1], Colour::Default];
         Self { style: Style { colours, ..Style::PLAIN }, link: None }
@@ -101,7 +102,7 @@ impl Style {
         }
     }
 
-    /// Sequences that set it, whatever was in force.
+    /// Writes sequences that set this style, whatever style was in force.
     pub(crate) fn write(self, out: &mut Vec<u8>) {
         out.extend_from_slice(b"\x1b[0");
         for (bit, (on, _)) in ATTRIBUTES.into_iter().enumerate() {
@@ -132,7 +133,7 @@ impl Style {
     }
 }
 
-/// `5, index` or `2, [colour space,] r, g, b`.
+/// Parses the parameters of an extended colour: `5, index` or `2, [colour space,] r, g, b`.
 fn colour(numbers: impl Iterator<Item = u16>, has_space: bool) -> Option<Colour> {
     let mut numbers = numbers.map(byte);
     match numbers.next()? {

@@ -22,7 +22,7 @@ pub(crate) fn resize(grid: &mut Grid, size: Size, cursor: Position) -> Position 
         rows.push(open);
     }
 
-    // The top row stays on top, unless the text needs more rows than there are, or more are free than before.
+    // The top row stays on top, unless the text no longer fits, or more blank rows than before would be left at the bottom.
     let height = usize::from(size.rows);
     let first = top.clamp(rows.len().saturating_sub(height), (rows.len() + unused).saturating_sub(height));
     let first = first.min(cursor_row);
@@ -35,7 +35,7 @@ pub(crate) fn resize(grid: &mut Grid, size: Size, cursor: Position) -> Position 
     Position { row: u16::try_from(cursor_row - first).unwrap_or(0), col }
 }
 
-/// Rows of the new width.
+/// Collects the text into rows of the new width.
 struct Layout {
     cols: u16,
     done: Vec<Row>,

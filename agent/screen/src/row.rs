@@ -1,5 +1,6 @@
-//! One row, stored as its text and its runs of equal pens. So a line of heavy output costs one copy, and a row in the scrollback little
-//! more than its bytes; an array of cells would take some 30 bytes a column.
+//! One row of the emulated terminal, stored as its text and as runs of columns that have the same pen (colours, attributes and
+//! link). Printing a line then costs one copy, and a row in the scrollback takes little more than its bytes. An array of cells
+//! would take some 30 bytes a column.
 
 use std::io::Write;
 use std::ops::Range;
@@ -9,7 +10,7 @@ use unicode_width::UnicodeWidthChar;
 use crate::pen::Pen;
 use crate::size::COLS_MAX;
 
-/// Zero-width characters on one cell. The longest real ones, flags of regions, have six.
+/// The most zero-width characters on one cell. The longest real sequences, the flags of regions, have six.
 const MARKS_MAX: usize = 8;
 
 static PLAIN: Pen = Pen::PLAIN;
@@ -19,12 +20,12 @@ const BLANKS: &str = match str::from_utf8(&[b' '; COLS_MAX as usize]) {
     Err(_) => unreachable!(),
 };
 
-/// See the module. Columns beyond its width are blank.
+/// One row. Columns beyond its width are blank.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Row {
     text: String,
     width: u16,
-    /// Together as wide as the row; none while all of it is plain.
+    /// The runs cover the row's whole width. Empty while all of the row has the plain pen.
     runs: Vec<Run>,
     /// Its line continues in the next row.
     pub(crate) wrapped: bool,
@@ -36,7 +37,8 @@ pub(crate) struct Row {
 struct Run {
     width: u16,
     pen: Pen,
-    /// The program placed it in this column explicitly, however wide a terminal draws the text before it.
+    /// The program moved the cursor to this run's first column explicitly. So the run starts there, however wide a terminal draws
+    /// the text before it.
     pinned: bool,
 }
 
@@ -56,7 +58,7 @@ impl<'a> Span<'a> {
     /// The longest prefix of `text` that fits in `room` columns.
     #[inline]
     pub(crate) fn front(text: &'a str, room: u16) -> Self {
-        // One byte more, which might begin a combining character.
+        // Check one byte more than fits, since it might begin a combining character.
         if text.as_bytes()[..text.len().min(usize::from(room) + 1)].is_ascii() {
             let width = u16::try_from(text.len()).map_or(room, |length| length.min(room));
             return Self { text: &text[..usize::from(width)], width };
@@ -82,7 +84,8 @@ pub(crate) fn width_of(c: char) -> u16 {
     }
 }
 
-/// Joiner, variation selectors, skin tones and the halves of flags: what makes one emoji of several characters.
+/// Whether terminals disagree on this character's width. These characters combine several into one emoji: the joiner, variation
+/// selectors, skin tones and the halves of flags.
 const fn is_disputed(c: char) -> bool {
     matches!(c, '\u{200d}' | '\u{fe0e}' | '\u{fe0f}' | '\u{1f3fb}'..='\u{1f3ff}' | '\u{1f1e6}'..='\u{1f1ff}')
 }
@@ -122,7 +125,8 @@ impl Row {
     /// Releases buffers left by an earlier, much longer line.
     #[inline]
     pub(crate) fn compact(&mut self) {
-        // With room for a usual line, or a flood of lines that differ in length would reallocate for each.
+        // Keep the capacity for a typical line. Otherwise heavy output with lines of varying length would reallocate for each
+        // line.
         self.text.shrink_to((2 * self.text.len()).max(160));
         self.runs.shrink_to(4 * self.runs.len());
     }
@@ -150,7 +154,7 @@ impl Row {
         self.count(span);
     }
 
-    /// Appends.
+    /// Appends `span`, drawn with `pen`.
     #[inline]
     pub(crate) fn push(&mut self, span: Span<'_>, pen: &Pen) {
         self.text.push_str(span.text);
@@ -230,7 +234,8 @@ impl Row {
         part
     }
 
-    /// The byte at which `col` begins. A wide character that lies across it becomes two blanks.
+    /// Returns the byte offset at which column `col` begins. A wide character that straddles the boundary is replaced by two
+    /// blanks.
     fn cut_text(&mut self, col: u16) -> usize {
         let Span { text: before, width } = Span::front(&self.text, col);
         let at = before.len();
@@ -242,13 +247,14 @@ impl Row {
         at + 1
     }
 
+    /// Gives an all-plain row its one explicit run.
     fn cover(&mut self) {
         if self.runs.is_empty() && self.width > 0 {
             self.runs.push(Run { width: self.width, pen: Pen::PLAIN, pinned: false });
         }
     }
 
-    /// The run that begins at `col`. One that lies across it becomes two.
+    /// Returns the index of the run that begins at `col`. A run that straddles the boundary is split in two.
     fn cut_runs(&mut self, col: u16) -> usize {
         self.cover();
         let mut left = col;
@@ -278,7 +284,8 @@ impl Row {
         }))
     }
 
-    /// Prints the row, starting and ending with a plain pen. `first`: the column that it begins in, if known.
+    /// Prints the row, starting and ending with a plain pen. `first` is the terminal column in which the row begins, if that is
+    /// known.
     pub(crate) fn write(&self, first: Option<u16>, out: &mut Vec<u8>) {
         let (mut before, mut col) = (&PLAIN, 0);
         for (at, (span, pen)) in self.spans().enumerate() {

@@ -38,13 +38,13 @@ enum State {
     OtherString,
 }
 
-/// The scanner; see the module.
+/// The state machine that splits output into tokens.
 #[derive(Debug)]
 pub(crate) struct Scanner {
     state: State,
     /// The unfinished sequence from its ESC on (or the unfinished character).
     held: Vec<u8>,
-    /// The unfinished sequence outgrew its bound; `held` is only its beginning.
+    /// The unfinished sequence exceeded its length limit; `held` is only its beginning.
     overlong: bool,
 }
 
@@ -71,13 +71,14 @@ impl Scanner {
         self.state == State::Ground
     }
 
-    /// Bytes that belong to an unfinished element: sent after a snapshot they put a viewer's terminal into this state.
+    /// The bytes of the unfinished element. Sent after a snapshot, they put another terminal's parser into the same state.
     #[must_use]
     pub(crate) fn held(&self) -> Vec<u8> {
         if !self.overlong {
             return self.held.clone();
         }
-        // The middle of an overlong string is not kept. A string of the same kind with an unused number swallows the rest of it.
+        // The middle of an overlong string is not kept. Start a string of the same kind with an unused number, so that the
+        // terminal ignores the rest.
         match self.state {
             State::Osc => b"\x1b]99999;".to_vec(),
             State::Dcs => b"\x1bP99999z".to_vec(),
@@ -165,7 +166,7 @@ impl Scanner {
         };
     }
 
-    /// Takes the run of string bytes up to something that may end it.
+    /// Consumes the bytes of an OSC, DCS or similar string, up to the next byte that may end it.
     fn string(&mut self, input: &[u8], at: usize) -> usize {
         let ends = |byte: &u8| matches!(byte, 0x07 | 0x18 | 0x1a | 0x1b);
         let run = input[at..].iter().position(ends).unwrap_or(input.len() - at).max(1);
@@ -218,7 +219,7 @@ impl Scanner {
 
 /// How many bytes come before the first control character.
 fn text_length(bytes: &[u8]) -> usize {
-    // Without a branch inside, so that the compiler looks at all sixteen at once.
+    // The test has no branch, so that the compiler can check all sixteen bytes with one vector instruction.
     let is_text = |stride: &&[u8; 16]| stride.iter().fold(true, |all, byte| all & !is_control(*byte));
     let at = 16 * bytes.as_chunks().0.iter().take_while(is_text).count();
     at + bytes[at..].iter().take_while(|byte| !is_control(**byte)).count()

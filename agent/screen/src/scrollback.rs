@@ -4,16 +4,17 @@ use std::collections::VecDeque;
 
 use crate::row::Row;
 
-/// As many as tmux keeps.
+/// The most rows kept; tmux keeps as many.
 pub(crate) const ROWS_MAX: usize = 2000;
 
-/// Memory for them, in each of perhaps thousands of shims on a host.
+/// The memory limit. It is small because a host may run thousands of emulators, one for each runner.
 const BYTES_MAX: usize = 512 * 1024;
 
-/// With the first 512 KiB of a snapshot it has to fit a frame of 1 MiB.
+/// The limit for [`Scrollback::formatted`]. Its result and the first 512 KiB of a screen snapshot must fit one 1 MiB frame of the
+/// protocol.
 const FORMATTED_BYTES_MAX: usize = 384 * 1024;
 
-/// See the module.
+/// The rows that have scrolled off, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Scrollback {
     rows: VecDeque<Row>,
@@ -23,7 +24,8 @@ pub(crate) struct Scrollback {
 }
 
 impl Scrollback {
-    /// Keeps a row, and returns an empty one: in a flood that is the oldest, so that nothing is allocated.
+    /// Stores a row and returns an empty one. When the buffer is full, that is the oldest row reused, so that heavy output
+    /// allocates nothing.
     #[inline]
     pub(crate) fn push(&mut self, mut row: Row) -> Row {
         row.compact();
@@ -51,7 +53,7 @@ impl Scrollback {
         self.end_line();
     }
 
-    /// The newest row does not continue at the top of the screen.
+    /// Records that the newest row does not continue at the top of the screen.
     pub(crate) fn end_line(&mut self) {
         if let Some(newest) = self.rows.back_mut() {
             newest.wrapped = false;
@@ -65,7 +67,8 @@ impl Scrollback {
         recent
     }
 
-    /// As text with its attributes. Wrapped rows are joined, so the terminal wraps them at its own width.
+    /// The rows as text with escape sequences for their attributes. Wrapped rows are joined, so the terminal wraps them at its
+    /// own width.
     pub(crate) fn formatted(&self) -> Vec<u8> {
         let (mut out, mut starts) = (Vec::new(), Vec::new());
         for row in &self.rows {

@@ -1,14 +1,14 @@
 //! Sizes of terminals and their bounds.
 
-/// Largest screen kept.
+/// The most rows of a screen.
 pub(crate) const ROWS_MAX: u16 = 500;
-/// See [`ROWS_MAX`].
+/// The most columns of a screen.
 pub(crate) const COLS_MAX: u16 = 1000;
 
-/// Smallest screen: below two columns a wide character has no place.
+/// The fewest rows and columns of a screen. A wide character needs two columns.
 pub(crate) const SIDE_MIN: u16 = 2;
 
-/// Size of a terminal before any viewer attaches: programs wrap badly at 80x24.
+/// The size of a terminal before anybody attaches. It is larger than 80x24, at which programs wrap their output badly.
 pub const DEFAULT_SIZE: Size = Size { rows: 40, cols: 120 };
 
 /// Size of a terminal, in cells.

@@ -9,8 +9,8 @@ use crate::pen::{LINK_END, Pen};
 use crate::row::{Row, Span};
 use crate::size::{Position, Size};
 
-/// Blanks a terminal and homes its cursor. In two steps, since tmux and others copy a screen that is erased at once into their
-/// scrollback.
+/// Blanks a terminal and moves its cursor to the top left. It erases in two steps, since tmux and others copy a screen that is
+/// erased at once into their scrollback.
 pub const ERASE: &[u8] = b"\x1b[m\x1b[2H\x1b[J\x1b[H\x1b[K";
 
 /// Switches off everything that changes what printing does.
@@ -49,8 +49,8 @@ impl Screen {
         out
     }
 
-    /// For a terminal that is in this state: draws the last rows again, with the lines of `notice` over them. Nothing else changes,
-    /// not even the saved cursor.
+    /// Redraws the last `count` rows on a terminal that already shows this state, with the lines of `notice` over them. Nothing
+    /// else changes, not even the saved cursor.
     #[must_use]
     pub fn last_rows(&self, count: usize, notice: &str) -> Vec<u8> {
         let mut out = Vec::new();
@@ -84,8 +84,8 @@ impl Screen {
         out
     }
 
-    /// For a terminal that is in this state: undoes the program's changes to modes, colours, tab stops and progress bar, and no others.
-    /// The cursor may move.
+    /// Undoes the program's changes to modes, colours, tab stops and progress bar on a terminal that is in this state, and
+    /// changes no other setting. The cursor may move.
     #[must_use]
     pub fn undo(&self) -> Vec<u8> {
         let mut out = Vec::new();
@@ -125,8 +125,8 @@ impl Screen {
         }
     }
 
-    /// Two positions are reachable only by reprinting the text before them: one past the last column, and after emoji that the terminal
-    /// may draw narrower or wider than we count.
+    /// Positions the cursor. Two positions are reachable only by reprinting the text before them: one past the last column, and
+    /// after emoji that the terminal may draw narrower or wider than this emulator counts.
     fn write_cursor(&self, out: &mut Vec<u8>) {
         let (row, col) = (self.grid.row(self.cursor.row), self.cursor.col);
         let from = if row.is_disputed() && !self.placed && row.start_of(col) == col {
@@ -147,7 +147,7 @@ fn write_move(row: u16, col: u16, out: &mut Vec<u8>) {
     write!(out, "\x1b[{};{}H", row + 1, col + 1).ok();
 }
 
-/// A wrapped line is printed in one piece, so that the terminal copies and rewraps it as one.
+/// Draws all rows. A wrapped line is printed in one piece, so that the terminal copies and rewraps it as one line.
 fn write_rows(grid: &Grid, out: &mut Vec<u8>) {
     out.extend_from_slice(ERASE);
     for (at, row) in (0u16..).zip(&grid.rows).filter(|(_, row)| row.width() > 0) {

@@ -7,7 +7,7 @@ use crate::size::COLS_MAX;
 
 const EVERY: u16 = 8;
 
-/// `None` until a program changes them: then a viewer's own stops are left alone.
+/// The tab stops. `None` until a program changes them, so that an attached terminal keeps its own stops until then.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Tabs(Option<BTreeSet<u16>>);
 
@@ -20,7 +20,7 @@ impl Tabs {
         self.0.get_or_insert_with(usual)
     }
 
-    /// Every eight columns again.
+    /// A copy with the default stops, every eight columns.
     pub(crate) fn reset(&self) -> Self {
         Self(self.0.as_ref().map(|_| usual()))
     }
@@ -40,7 +40,7 @@ impl Tabs {
         }
     }
 
-    /// Sequences that set them. They move the cursor.
+    /// Writes sequences that set the stops. These sequences move the cursor.
     pub(crate) fn write(&self, cols: u16, out: &mut Vec<u8>) {
         let Some(stops) = &self.0 else { return };
         out.extend_from_slice(b"\x1b[3g");

@@ -1,5 +1,5 @@
-//! A snapshot must be the state: whatever a program printed, in whatever chunks, a terminal that is given a snapshot
-//! and then the rest shows the same as one that saw everything.
+//! Tests of the emulator. The main property is that a snapshot captures the whole state: whatever a program printed, a terminal
+//! that gets a snapshot and then the remaining output shows the same as one that got all the output.
 
 use proptest::prelude::*;
 
@@ -23,6 +23,7 @@ fn shown(screen: &Screen) -> Shown {
     (screen.grid.rows.iter().map(row).collect(), screen.cursor, screen.is_alternate())
 }
 
+/// A screen of this size that has been fed `output`.
 fn fed(rows: u16, cols: u16, output: &str) -> Screen {
     let mut screen = Screen::new(Size { rows, cols });
     screen.feed(output.as_bytes());
@@ -44,7 +45,7 @@ fn differences(left: &Shown, right: &Shown) -> Vec<String> {
     found
 }
 
-/// One that saw everything, and one that joined after `cut` bytes.
+/// Returns a screen that got all of `bytes`, and one that got a snapshot after `cut` bytes and then the rest.
 fn both(bytes: &[u8], cut: usize) -> (Screen, Screen) {
     let mut whole = Screen::new(SIZE);
     whole.feed(&bytes[..cut]);
@@ -73,7 +74,8 @@ fn assert_joined(bytes: &[u8], cut: usize) {
     }
 }
 
-/// A full-screen program's life: shell, alternate screen, colours, region scrolling, wide characters, modes, and out.
+/// The output of a full-screen program from start to exit: shell, alternate screen, colours, region scrolling, wide characters
+/// and modes.
 const SESSION: &str = "$ vim x\r\n\x1b[?1049h\x1b[?1h\x1b=\x1b[?2004h\x1b[?1002h\x1b[?1006h\x1b[?1004h\x1b[>1u\x1b]2;x - VIM\x1b\\\
     \x1b[2;10r\x1b[1;1H\x1b[1;44mtop line\x1b[m\x1b[10;1Hbottom of region\n\n\x1b[2;10H\x1bM\x1b[38;2;1;2;3mrgb\
     \u{6f22}\u{5b57} wide \u{e9}\x1b[2 q\x1b[?25l\x1b(0lqk\x1b(B\x1b[5;39Hwrap around\x1b[?2026h\x1b[7;1Hpart\x1b[?2026l\

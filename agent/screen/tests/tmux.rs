@@ -1,5 +1,5 @@
-//! The emulator against a real terminal. Two windows of tmux get the same output, one directly and one with its first part
-//! replaced by scrollback and snapshot. What tmux then says of both must be equal: text, attributes and cursor.
+//! Tests the emulator against a real terminal. Two windows of tmux get the same output, one directly and one with its first part
+//! replaced by the emulator's scrollback and snapshot. Both must then have the same text, attributes and cursor.
 
 #![allow(clippy::unwrap_used, reason = "the lint's exemption for tests misses their helpers")]
 
@@ -10,7 +10,7 @@ use stratavore_screen::{Screen, Size};
 
 const SIZE: Size = Size { rows: 8, cols: 30 };
 
-/// A private server.
+/// A private tmux server.
 struct Tmux(tempfile::TempDir);
 
 impl Tmux {
@@ -99,8 +99,8 @@ fn attributes_tab_stops_emoji_and_scrollback_are_as_if_one_had_watched() {
     }
 }
 
-/// Without what tmux does unlike xterm: halves of wide characters, a backspace in the first column, many inserted cells, and
-/// lines inserted outside of the scroll region.
+/// A random piece of output. It avoids the cases in which tmux differs from xterm: halves of wide characters, a backspace in the
+/// first column, many inserted cells, and lines inserted outside of the scroll region.
 fn stroke() -> impl Strategy<Value = String> {
     prop_oneof![
         4 => "[a-z\u{e9}\u{2500}]{1,40}",

@@ -1,4 +1,5 @@
-//! Handles store requests from other nodes, and from this node itself.
+//! Handles requests to this node's copy of the session store, from other nodes and from this node itself. A node's replies count
+//! towards a majority only if it is caught up: it has fetched all acknowledged data since it was new or lost its files.
 
 use std::sync::Arc;
 
@@ -24,7 +25,7 @@ impl Node {
 
     fn serve(&self, verb: Verb, request: &Request) -> Result<Reply> {
         let (disk, key) = (&self.disk, &request.key);
-        // Read first: data seen before the node was caught up must not count.
+        // Read the flag before the data, so that data read before the node was caught up does not count.
         let mut reply = Reply { whole: disk.is_caught_up(), ..Reply::default() };
         match verb {
             Verb::Look => reply.state = disk.state(key)?,

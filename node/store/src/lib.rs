@@ -1,5 +1,6 @@
-//! The nodes' store of transcripts and checkpoints: streams of bytes that only grow, each with one writer.
-//! Every node holds a prefix of each. `docs/store.md` has the rules and formats.
+//! The session store, in which the nodes keep transcripts and checkpoints. It holds streams: byte sequences that only grow, each
+//! with one writer. Every node holds a prefix of each stream, and an append is acknowledged once a majority has it. An optional
+//! archive keeps a copy in object storage. `docs/store.md` has the rules and formats.
 
 mod answer;
 mod archive;
@@ -27,7 +28,7 @@ pub use store::Store;
 pub const CHUNK_MAX: usize = 1 << 20;
 /// No request or answer between nodes is longer.
 pub const MESSAGE_MAX: usize = 3 << 20;
-/// Files of this name are searched, and are refused last when space runs out.
+/// The file name of the streams that hold transcripts. They are indexed for search, and are refused last when space runs out.
 pub const JOURNAL: &str = "journal";
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -59,7 +60,8 @@ impl From<std::io::Error> for Error {
     }
 }
 
-/// Names a stream. Scope and file have 1 to 128 characters of `A-Za-z0-9._-`.
+/// Names a stream. The scope groups streams, such as those of one session, and the epoch tells one start of the session from
+/// another. Scope and file have 1 to 128 characters of `A-Za-z0-9._-`.
 #[derive(
     Clone, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Message, serde::Serialize, serde::Deserialize,
 )]
@@ -147,12 +149,13 @@ pub struct Hit {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Status {
-    /// This node counts for majorities (S4).
+    /// Whether this node has caught up with all acknowledged data, and so counts towards majorities (rule S4 in
+    /// docs/protocol.md).
     pub whole: bool,
     /// What the streams take on this node's disk.
     pub bytes: u64,
     pub bytes_max: u64,
-    /// Before compression; 0 without an archive.
+    /// The bytes that the archive lacks, before compression; 0 without an archive.
     pub unarchived_bytes: u64,
     /// This node's archive error, or else the leader's.
     pub archive_error: Option<String>,
@@ -161,12 +164,12 @@ pub struct Status {
 /// What the store needs to know of the cluster. All methods but `call` are called often and must not block.
 pub trait Cluster: Send + Sync + 'static {
     fn me(&self) -> u64;
-    /// Two sets during a joint change, none while unknown.
+    /// The sets of voters: normally one, two during a joint membership change, none while they are unknown.
     fn voters(&self) -> Vec<Vec<u64>>;
     fn is_leader(&self) -> bool;
-    /// The replicated state says that nothing was ever stored. No peer is called meanwhile.
+    /// Whether the replicated state says that nothing was ever stored. The store calls no peer while this is true.
     fn is_unused(&self) -> bool;
-    /// The newest last.
+    /// The keys that encrypt the archive, the newest last.
     fn archive_keys(&self) -> Vec<[u8; 32]>;
     /// Carries `request` to [`Store::answer`] of another node.
     fn call(&self, node: u64, request: Bytes) -> BoxFuture<'static, Result<Bytes, String>>;
@@ -177,14 +180,14 @@ pub struct Config {
     pub dir: PathBuf,
     pub bytes_max: u64,
     pub archive: Option<ArchiveConfig>,
-    /// The searchable text of one line of a journal, which comes without its line end.
+    /// Extracts the searchable text from one line of a journal. The line is passed without its newline.
     pub text_of: fn(&[u8]) -> Option<String>,
 }
 
-/// The store's times. Only tests need others than the default.
+/// The store's intervals and timeouts. Only tests need other values than the default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Pace {
-    /// Between two rounds of repair. The other loops count in these.
+    /// The time between two rounds of fetching from peers. The other background loops use multiples of it.
     pub round: Duration,
     /// How long an operation keeps retrying after failures.
     pub max_wait: Duration,

@@ -1,4 +1,5 @@
-//! Asking one node, and asking all voters until a majority has answered (S4).
+//! Sends a request of the session store to one node, or to all voters until a majority has answered. Only nodes that are caught
+//! up count towards a majority: a new or emptied node must first fetch all acknowledged data (rule S4 in docs/protocol.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use crate::node::{Node, lock, task_failed};
 use crate::wire::{Reply, Request, decode, encode};
 use crate::{Error, Result};
 
-/// A frozen node ties up this many messages at most.
+/// The most calls in flight to one node. It limits the memory that an unresponsive node ties up.
 const CALLS_MAX: usize = 32;
 
 pub(crate) fn is_majority(set: &[u64], counts: impl Fn(&u64) -> bool) -> bool {
@@ -21,7 +22,8 @@ pub(crate) fn is_majority(set: &[u64], counts: impl Fn(&u64) -> bool) -> bool {
 }
 
 impl Node {
-    /// Once sent, a request continues when its future is dropped: the slowest node gets its copy too.
+    /// Sends a request to `peer`. Once sent, the request continues even if its future is dropped, so that the slowest node gets
+    /// its copy too.
     pub(crate) fn ask(self: &Arc<Self>, peer: u64, request: Request) -> BoxFuture<'static, Result<Reply>> {
         let node = self.clone();
         let calls =
@@ -50,7 +52,7 @@ impl Node {
         decode(&answer.map_err(|why| Error::Unavailable(format!("node {peer} cannot be reached: {why}")))?)
     }
 
-    /// For answers that count towards a majority.
+    /// Like `ask`, but fails if the peer is not caught up. Use it for replies that count towards a majority.
     pub(crate) async fn ask_caught_up(self: &Arc<Self>, peer: u64, request: Request) -> Result<Reply> {
         let reply = self.ask(peer, request).await?;
         if reply.whole {
@@ -60,7 +62,7 @@ impl Node {
         Err(Error::Unavailable(format!("node {peer} is new or lost its files, and has not caught up{cause}")))
     }
 
-    /// Repeats `attempt` for a while as long as it is unavailable.
+    /// Repeats `attempt` while it fails with [`Error::Unavailable`], for at most `pace.max_wait`.
     pub(crate) async fn with_retries<T, F>(&self, attempt: impl Fn() -> F) -> Result<T>
     where
         F: Future<Output = Result<T>>,
@@ -112,7 +114,7 @@ impl Node {
     }
 }
 
-/// A refusal is more informative than no answer.
+/// Chooses the error to report. A node's explicit refusal is more informative than an unreachable node.
 fn verdict(errors: BTreeMap<u64, Error>) -> Error {
     if let Some(refusal) = errors.values().find(|error| !matches!(error, Error::Unavailable(_))) {
         return refusal.clone();

@@ -1,4 +1,5 @@
-//! One lifetime of this node's store: from opening its directory until that is closed or found emptied.
+//! The state that all parts of the session store share on one node. A [`Node`] lasts from opening the store's directory until the
+//! store is closed or the directory is found emptied; in that case a new one replaces it.
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasher, RandomState};
@@ -15,15 +16,16 @@ pub(crate) struct Node {
     pub config: Config,
     pub cluster: Arc<dyn Cluster>,
     pub pace: Pace,
+    /// A random id of this instance. Peers notice by it that the store was reopened.
     pub life: u64,
     pub disk: Disk,
     pub archive: Option<Archive>,
     pub search: Search,
     /// Limits the calls in flight to each node.
     pub calls: Mutex<HashMap<u64, Arc<Semaphore>>>,
-    /// Chosen by a stream's name, so that it is not fetched from two peers at once.
+    /// Locks that keep a stream from being fetched from two peers at once. The hash of the stream's name selects the lock.
     pub pulls: [tokio::sync::Mutex<()>; 64],
-    /// All file work holds this lock, so that none extends into the store's next lifetime.
+    /// Whether this instance was closed. All file work holds the read lock, so that none continues after the store is reopened.
     ended: RwLock<bool>,
 }
 
@@ -63,13 +65,14 @@ impl Node {
         .await
     }
 
-    /// Blocks until no file work is in progress.
+    /// Closes this instance. Blocks until no file work is in progress.
     pub(crate) fn end(&self) {
         *self.ended.write().unwrap_or_else(PoisonError::into_inner) = true;
         self.search.close();
     }
 
-    /// Whether the store is empty, so that every query finds nothing. The disk may know better than a log in replay.
+    /// Whether the store is empty, so that every query finds nothing. The disk is checked too, since the replicated state is
+    /// outdated while the Raft log is replayed.
     pub(crate) fn is_unused(&self) -> bool {
         self.cluster.is_unused()
             && !self.disk.is_caught_up()
@@ -82,6 +85,7 @@ impl Node {
         self.cluster.voters().into_iter().flatten().filter(|node| *node != me).collect()
     }
 
+    /// Sleeps for this multiple of `pace.round`.
     pub(crate) async fn rest(&self, rounds: f64) {
         tokio::time::sleep(self.pace.round.mul_f64(rounds)).await;
     }

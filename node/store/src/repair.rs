@@ -1,4 +1,6 @@
-//! Follows the changes of the other voters, fetches what this node lacks, and decides when this node is caught up (S4).
+//! The session store's repair loop: it polls the other voters for changed streams (append-only files) and fetches the bytes that
+//! this node lacks. It also decides when a new or emptied node is caught up, which means that it has all acknowledged data and
+//! may count towards majorities (rule S4 in docs/protocol.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,7 +16,7 @@ use crate::node::Node;
 use crate::wire::{Chunk, Cursor, Entry, PAGE, Request, State, Verb};
 use crate::{CHUNK_MAX, Error, Key, Result};
 
-/// How far one peer has been followed.
+/// How far this node has read one peer's list of changes.
 #[derive(Default)]
 struct Trail {
     cursor: Cursor,
@@ -24,7 +26,7 @@ struct Trail {
 }
 
 impl Node {
-    /// Each peer has rounds of its own, so that a frozen one holds up no other.
+    /// Runs the loop. Each peer is polled by its own task, so that an unresponsive peer delays no other.
     pub(crate) async fn repair(self: &Arc<Self>) {
         let (mut rounds, mut busy) = (JoinSet::new(), BTreeSet::new());
         let mut trails = BTreeMap::<u64, Trail>::new();
@@ -65,9 +67,11 @@ impl Node {
         }
     }
 
+    /// Whether this node can be sure that it has all acknowledged data. `reached` holds the peers that it has fetched everything
+    /// from, and whether each was caught up itself.
     fn has_all(&self, voters: &[Vec<u64>], reached: &BTreeMap<u64, bool>) -> bool {
         let me = self.cluster.me();
-        // Majorities are formed without a learner, so its data today says nothing about when it becomes a voter.
+        // A learner is never caught up: appends are acknowledged without it, so it may lack data by the time it becomes a voter.
         if !voters.iter().any(|set| set.contains(&me)) {
             return false;
         }
@@ -76,7 +80,8 @@ impl Node {
         if voters.iter().all(vouched) {
             return true;
         }
-        // No node has more, but the archive may. Only a caught-up peer can stand in for one that is away.
+        // No node has more data, but the archive (the copy in object storage) may. An unavailable archive is skipped only if some
+        // peer is caught up.
         voters.iter().all(|set| vouched(set) || exhausted(set))
             && self.archive.as_ref().is_none_or(|archive| {
                 archive.need() || (archive.is_unavailable(self.pace) && reached.values().any(|whole| *whole))
@@ -96,7 +101,8 @@ impl Node {
         async move { self.majority(each).await.map(drop) }.boxed()
     }
 
-    /// Fetches all that `peer` has now, and returns whether it was caught up. One message if nothing has changed.
+    /// Fetches all that `peer` has now, and returns whether the peer was caught up. This takes one message if nothing has
+    /// changed.
     async fn round(self: &Arc<Self>, peer: u64, trail: &mut Trail) -> Result<bool> {
         let (whole, mut outcome) = (self.follow(peer, trail).await?, Ok(()));
         let (wanted, leads) = (std::mem::take(&mut trail.wanted), trail.leads);
@@ -111,7 +117,8 @@ impl Node {
         while let Some((began, result, key)) = pulls.next().await {
             match unless_deleted(result) {
                 Ok(()) => drop(trail.wanted.remove(&key)),
-                // A frozen peer would keep stream after stream from being fetched elsewhere.
+                // Stop after a timeout. Otherwise an unresponsive peer would hold the lock of one stream after another, and block
+                // fetches from other peers.
                 Err(silent @ Error::Unavailable(_)) if began.elapsed() >= self.pace.call => {
                     return Err(silent);
                 }
@@ -122,6 +129,7 @@ impl Node {
         outcome.map(|()| whole)
     }
 
+    /// Reads the peer's new changes into `trail.wanted`, and returns whether the peer is caught up.
     async fn follow(self: &Arc<Self>, peer: u64, trail: &mut Trail) -> Result<bool> {
         loop {
             let request = Request { cursor: trail.cursor, ..Request::new(Verb::Changes, &Key::default()) };
@@ -132,7 +140,8 @@ impl Node {
             let led = std::mem::replace(&mut trail.leads, reply.leads);
             if let (Some(archive), true) = (&self.archive, reply.leads) {
                 archive.hear(reply.archive_error);
-                // The peer's reports about the archive did not count before it became leader.
+                // Only the leader's archived lengths count. The peer has just become leader, so read its changes again from the
+                // start.
                 if !led {
                     trail.cursor = Cursor::default();
                     continue;
@@ -169,7 +178,8 @@ impl Node {
         }
     }
 
-    /// Asks for bytes, not for pieces: the peer may have split them differently (S5).
+    /// Fetches the bytes that this node lacks. It asks by offset, since the peer may have split the bytes differently in its file
+    /// (rule S5).
     async fn copy(self: &Arc<Self>, peer: u64, key: &Key, theirs: State) -> Result<()> {
         let _turn =
             self.pulls[crc32fast::hash(key.path().as_bytes()) as usize % self.pulls.len()].lock().await;
@@ -192,7 +202,8 @@ impl Node {
         }
     }
 
-    /// Copies differ if a writer sent other bytes after an append that reached a minority. The majority wins.
+    /// Discards this node's copy if a majority has the peer's different bytes. Copies can differ if a writer sent other bytes
+    /// after an append that reached only a minority.
     async fn settle(self: &Arc<Self>, key: &Key, theirs: State) -> Result<()> {
         let agrees = |peer| async move {
             let reply =
@@ -205,7 +216,8 @@ impl Node {
         let key = key.clone();
         match self.majority(agrees).await {
             Ok(_) => self.work(move |node| node.disk.discard_diverged(&key, theirs)).await,
-            // Not worth delaying a new node. A caught-up node asks again until one of the two copies has yielded.
+            // The conflict is not worth delaying a new node. A caught-up node tries again until one of the two copies has been
+            // discarded.
             Err(Error::Conflict(_)) if !self.disk.is_caught_up() => Ok(()),
             Err(error) => Err(error),
         }

@@ -1,4 +1,6 @@
-//! The handle that a node holds. It validates its input, and reopens the store when the directory is lost.
+//! The public handle of the session store. The store holds streams (append-only byte sequences) in scopes (groups, such as the
+//! streams of one session), on a majority of the nodes and optionally in an archive in object storage. The handle validates its
+//! input, retries operations, and reopens the store when its directory is lost.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -28,7 +30,7 @@ impl fmt::Debug for Store {
 }
 
 impl Store {
-    /// Creates no file and no thread. The caller ensures exclusive use of the directory.
+    /// Opens the store without creating any file or thread. The caller ensures exclusive use of the directory.
     pub fn open(config: Config, cluster: Arc<dyn Cluster>) -> Result<Self> {
         Self::open_paced(config, cluster, Pace::default())
     }
@@ -81,7 +83,7 @@ impl Store {
         tokio::task::spawn_blocking(move || node.end()).await.ok();
     }
 
-    /// The other end of [`Cluster::call`].
+    /// Handles a request that another node has sent with [`Cluster::call`].
     pub async fn answer(&self, request: Bytes) -> Bytes {
         let reply = async { self.node().answer(decode(&request)?).await }.boxed().await;
         encode(&reply.unwrap_or_else(Reply::refusal))
@@ -94,8 +96,9 @@ impl Store {
         self.node().with_retries(|| operation(self.node())).await
     }
 
-    /// Marks the reachable voters, at least a majority, as caught up. Only for the node whose commit has just ended
-    /// [`Cluster::is_unused`]: called later, it would attest a node that has lost its disk.
+    /// Initialises an empty store: marks the reachable voters, at least a majority, as having all data, so that they count
+    /// towards majorities. Only the node whose commit has just made [`Cluster::is_unused`] false may call this. A later call
+    /// could mark a node that has lost its disk.
     pub async fn found(&self) -> Result<()> {
         let request = &Request::new(Verb::Found, &Key::default());
         let found =
@@ -103,7 +106,7 @@ impl Store {
         self.attempt(found).boxed().await.map(drop)
     }
 
-    /// Before voters are removed: returns when a majority of `staying` has all that was acknowledged until now.
+    /// Call this before voters are removed. It returns when a majority of `staying` has all data that was acknowledged until now.
     pub async fn hand_over(&self, staying: &[u64]) -> Result<()> {
         let node = self.node();
         if node.is_unused() {
@@ -132,12 +135,12 @@ impl Store {
         self.attempt(|node| async move { node.append(key, offset, bytes.clone()).await }).boxed().await
     }
 
-    /// The longest length among a majority; when this returns, a majority has that length.
+    /// Finds the longest copy of the stream among a majority, copies it to a majority, and returns its length.
     pub async fn secure(&self, key: &Key) -> Result<u64> {
         if self.is_unused(key)? { Ok(0) } else { self.append(key, 0, Bytes::new()).await }
     }
 
-    /// May be short. Empty only at the end as a majority knows it.
+    /// Reads at most `max` bytes, possibly fewer. The result is empty only at the end of the stream as a majority knows it.
     pub async fn read(&self, key: &Key, offset: u64, max: usize) -> Result<Bytes> {
         if self.is_unused(key)? || max == 0 {
             return Ok(Bytes::new());
@@ -151,7 +154,7 @@ impl Store {
         node.disk.state(key).map(|_| node.is_unused())
     }
 
-    /// By epoch and file. A stream exists from its first byte on.
+    /// The streams of a scope, sorted by epoch and file. Empty streams are not listed.
     pub async fn list(&self, scope: &str) -> Result<Vec<Stream>> {
         check_name(scope)?;
         self.gather(Verb::List, &Key::of_scope(scope)).await
@@ -166,13 +169,13 @@ impl Store {
         self.attempt(|node| async move { node.gather(verb, first).await }).boxed().await
     }
 
-    /// Puts a tombstone on a majority. Disks, indexes and the archive follow.
+    /// Deletes a scope by recording a tombstone on a majority. Files, search indexes and the archive are cleaned up later.
     pub async fn delete(&self, scope: &str) -> Result<()> {
         check_name(scope)?;
         self.set_tombstone(&Key::of_scope(scope)).await
     }
 
-    /// The same for one stream.
+    /// Like [`Self::delete`], for one stream.
     pub async fn discard(&self, key: &Key) -> Result<()> {
         key.check()?;
         self.set_tombstone(key).await
@@ -182,17 +185,17 @@ impl Store {
         self.attempt(|node| async move { node.delete(key).await }).boxed().await
     }
 
-    /// Scopes whose journals have all `words` in one line, in no particular order.
+    /// The scopes whose journals (transcripts) have all `words` in one line, in no particular order.
     pub async fn search(&self, words: &str, limit: usize) -> Result<Vec<Hit>> {
         self.attempt(|node| async move { node.search(words, limit).await }).boxed().await
     }
 
-    /// As far as this node knows.
+    /// Whether this node knows that the scope was deleted.
     pub fn is_deleted(&self, scope: &str) -> bool {
         self.node().disk.state(&Key::of_scope(scope)).is_err()
     }
 
-    /// Has an effect on the leader only.
+    /// Uploads the scope's new bytes to the archive without the usual delay. Has an effect on the leader only.
     pub fn archive_soon(&self, scope: &str) {
         let node = self.node();
         if let (Some(archive), true) = (&node.archive, node.cluster.is_leader()) {

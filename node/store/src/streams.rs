@@ -1,4 +1,6 @@
-//! The operations on streams, coordinated by the node that was called.
+//! Appends to, reads, lists and deletes the session store's streams (append-only byte sequences). The node that was called
+//! coordinates each operation with a majority of the voters. Bytes that the nodes have evicted are read from the archive, the
+//! store's copy in object storage.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,13 +32,15 @@ enum Source {
 }
 
 impl Node {
+    /// Asks a majority for their states of the stream.
     pub(crate) async fn look(self: &Arc<Self>, key: &Key) -> Result<View> {
         self.disk.state(key)?;
         let replies = self.majority(|peer| self.ask_caught_up(peer, Request::new(Verb::Look, key))).await?;
         Ok(View(replies.into_iter().map(|(peer, reply)| (peer, reply.state)).collect()))
     }
 
-    /// Reads before it writes: otherwise a lagging node would accept bytes that contradict acknowledged ones.
+    /// Appends, and returns the length that a majority then has. It first compares with the stored bytes: otherwise a lagging
+    /// node would accept bytes that contradict acknowledged ones.
     pub(crate) async fn append(
         self: &Arc<Self>,
         key: &Key,
@@ -62,7 +66,7 @@ impl Node {
         Ok(chunk.end_offset())
     }
 
-    /// Gives `peer` the chunk, and what it lacks before that.
+    /// Sends `peer` the chunk, and any earlier bytes that it lacks.
     async fn push(
         self: &Arc<Self>,
         peer: u64,
@@ -93,7 +97,7 @@ impl Node {
         }
     }
 
-    /// Between one and `max` bytes from wherever they are.
+    /// Reads between one and `max` bytes from any node or from the archive.
     pub(crate) async fn fetch(
         self: &Arc<Self>,
         key: &Key,
@@ -109,7 +113,7 @@ impl Node {
         })
     }
 
-    /// `None` only if every voter and the archive have said that they lack the bytes.
+    /// Like `fetch`, but returns `None` if every voter and the archive have answered that they lack the bytes.
     pub(crate) async fn find(
         self: &Arc<Self>,
         key: &Key,
@@ -136,7 +140,7 @@ impl Node {
         }
     }
 
-    /// The most promising first.
+    /// The places to read from, the most promising first.
     fn sources(&self, key: &Key, offset: u64, view: &View) -> Result<Vec<Source>> {
         let holds = |peer: &u64| view.0.get(peer).is_some_and(|state| state.holds(offset));
         let (holders, others): (Vec<_>, Vec<_>) = self.peers().into_iter().partition(holds);
@@ -165,7 +169,8 @@ impl Node {
         Ok(Chunk { start: start.unwrap_or_default(), bytes: bytes.into() })
     }
 
-    /// For each name, the longest stream in a majority's lists, unless one of them has its tombstone.
+    /// Merges the listings of a majority. Each stream gets its longest length, and is left out if any of the nodes has deleted
+    /// it.
     pub(crate) async fn gather(self: &Arc<Self>, verb: Verb, first: &Key) -> Result<Vec<Stream>> {
         self.disk.state(first)?;
         if self.is_unused() {
@@ -200,7 +205,7 @@ impl Node {
             return self.answer(request).await.map(drop);
         }
         self.majority(|peer| self.ask_caught_up(peer, request.clone())).await?;
-        // This node may not have been among them. If it cannot write now, repair tells it later.
+        // This node may not have been in the majority. If it cannot write now, its repair loop fetches the deletion later.
         self.ask(self.cluster.me(), request).await.ok();
         Ok(())
     }

@@ -1,4 +1,6 @@
-//! The loops over this node's files: remove deleted streams, compact small pieces, find damage and repair it.
+//! The background loops over this node's files of the session store. Each file holds one stream (an append-only byte sequence) as
+//! compressed pieces, one for each append. The loops remove the files of deleted streams, merge small pieces, and find and repair
+//! damage.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +13,7 @@ use crate::streams::View;
 use crate::wire::{Entry, State};
 use crate::{CHUNK_MAX, Key, Result};
 
-/// Compaction copies the whole file, so a longer file must have accumulated more pieces.
+/// How many pieces the file has beyond its allowance. Compaction copies the whole file, so a longer file is allowed more pieces.
 fn surplus_pieces(state: State) -> u64 {
     state.pieces.saturating_sub(16 + (state.held() >> 15))
 }
@@ -48,7 +50,7 @@ impl Node {
             for Entry { key, state } in self.disk.changes(&mut cursor) {
                 match surplus_pieces(state) {
                     0 => joins.remove(&key),
-                    // When it rests.
+                    // With a small surplus, wait until the stream has had no append for 20 rounds.
                     1..1000 => joins.insert(key, now + self.pace.round * 20),
                     _ => joins.insert(key, now),
                 };
@@ -81,7 +83,8 @@ impl Node {
             let (offset, key) = (draft.end().offset, key.clone());
             let Some(chunk) = self.find(&key, offset, state.end.offset - offset, &View::default()).await?
             else {
-                // A length without bytes would block the stream for ever; a shorter one lets its writer fill it.
+                // Truncate the stream. A length without its bytes would block the stream for ever; after truncation its writer
+                // can send them again.
                 tracing::error!(%key, offset, "no intact copy is left of these bytes; the stream ends here");
                 break;
             };

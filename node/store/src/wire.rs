@@ -1,4 +1,5 @@
-//! The store's node-to-node messages: one version byte, then a protobuf message.
+//! The session store's node-to-node messages: one version byte, then a protobuf message. They are about streams (append-only byte
+//! sequences) and scopes (groups of streams, such as those of one session). The archive is the store's copy in object storage.
 
 use bytes::Bytes;
 use prost::Message;
@@ -7,10 +8,11 @@ use serde::{Deserialize, Serialize};
 use crate::{Error, Key, MESSAGE_MAX, Result};
 
 const VERSION: u8 = 1;
-/// Entries in one answer. Each has less than 400 bytes.
+/// The most entries in one reply. Each has less than 400 bytes.
 pub(crate) const PAGE: usize = 1000;
 
-/// A position in a stream with the CRC-32 of everything before it, which is the same however the bytes were split (S5).
+/// A position in a stream with the CRC-32 of everything before it. Copies are compared by these, since the CRC is the same
+/// however the bytes were split (rule S5 in docs/protocol.md).
 #[derive(Clone, Copy, PartialEq, Eq, Message, Serialize, Deserialize)]
 pub(crate) struct Point {
     #[prost(uint64, tag = "1")]
@@ -68,9 +70,10 @@ pub(crate) struct State {
     /// The archived length, as the leader reports it. Nothing is dropped on this report alone.
     #[prost(uint64, tag = "3")]
     pub archived: u64,
-    /// Of the file.
+    /// The size of the node's file, in bytes.
     #[prost(uint64, tag = "4")]
     pub size: u64,
+    /// The number of separately compressed pieces in the file.
     #[prost(uint64, tag = "5")]
     pub pieces: u64,
     #[prost(bool, tag = "6")]
@@ -82,6 +85,7 @@ impl State {
         (self.base.offset..self.end.offset).contains(&offset)
     }
 
+    /// How many of the stream's bytes the node has on its own disk.
     pub(crate) fn held(&self) -> u64 {
         self.end.offset.saturating_sub(self.base.offset)
     }
@@ -95,7 +99,8 @@ pub(crate) struct Entry {
     pub state: State,
 }
 
-/// A position in a node's changes, which are renumbered in each lifetime of its store.
+/// A position in a node's list of changes. The changes are renumbered whenever the node opens its store, and `life` is a random
+/// id of that opening.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct Cursor {
     #[prost(fixed64, tag = "1")]
@@ -106,20 +111,20 @@ pub(crate) struct Cursor {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]
 pub(crate) enum Verb {
-    /// The state of `key`.
+    /// Return the state of `key`.
     Look = 0,
     /// Append `chunk` if it leaves no gap, and sync. Bytes before `base` may be left to the archive.
     Write = 1,
-    /// At most `max` bytes from `offset`; none if the node has no intact ones.
+    /// Return at most `max` bytes from `offset`; none if the node has no intact ones.
     Read = 2,
-    /// The streams of its scope that follow `key`.
+    /// List the streams that follow `key` in its scope.
     List = 3,
-    /// The scopes that follow that of `key`.
+    /// List the scopes that follow the scope of `key`.
     Scopes = 4,
     Delete = 5,
-    /// What changed after `cursor`.
+    /// List the streams that changed after `cursor`.
     Changes = 6,
-    /// Nothing was ever stored, so the node is caught up.
+    /// Initialise an empty store: nothing was ever stored, so the node has all data.
     Found = 7,
     /// Fetch now what the other voters have.
     CatchUp = 8,
@@ -163,6 +168,7 @@ pub(crate) struct Reply {
     pub error: u32,
     #[prost(string, tag = "2")]
     pub why: String,
+    /// Whether the node has caught up with all acknowledged data, so that its reply counts towards a majority.
     #[prost(bool, tag = "3")]
     pub whole: bool,
     #[prost(message, required, tag = "4")]
@@ -174,6 +180,7 @@ pub(crate) struct Reply {
     pub entries: Vec<Entry>,
     #[prost(message, required, tag = "7")]
     pub cursor: Cursor,
+    /// Whether the node is the Raft leader.
     #[prost(bool, tag = "8")]
     pub leads: bool,
     #[prost(string, optional, tag = "9")]
@@ -193,6 +200,7 @@ impl Reply {
         Self { error, why, ..Self::default() }
     }
 
+    /// Turns a reply from `node` that carries an error or an invalid key into an `Err`.
     pub(crate) fn checked(self, node: u64) -> Result<Self> {
         let kind = match self.error {
             0 => {

@@ -1,4 +1,4 @@
-//! Hostile repositories and checkpoints, and machines that lack something.
+//! Tests with hostile repositories and forged checkpoints, and on machines without git or disk space.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,8 @@ fn a_hostile_repository_runs_nothing_and_is_not_written() {
     assert!(!world.at("ran").exists() && !world.has_stored("/trap") && !world.has_stored("/ran"));
 }
 
-/// The last checkpoint with `extra` lines of `mktree` in both folders, and its manifest changed by sed.
+/// A copy of the last checkpoint. The `mktree` lines in `extra` are added to its work tree and its agent files, and the sed
+/// script `edit` is applied to its manifest.
 fn forged(world: &World, extra: &str, edit: &str) -> Checkpoint {
     let commit = &world.last().commit;
     let ids = world.sh("vault/sha1", &format!(r#"export GIT_DIR=.; blob() {{ git hash-object -w --stdin; }}

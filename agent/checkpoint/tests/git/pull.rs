@@ -1,10 +1,11 @@
-//! Tests of pulling work from the farm back to the laptop.
+//! Tests of pulling a session's work into the user's own repository as a branch.
 
 use stratavore_checkpoint::Error;
 
 use crate::world::{SMALL, World};
 
-/// The tree `from` goes to `b`, where `work` is done.
+/// Sets up a repository with `script`, restores a checkpoint of `from` in `b`, runs the script `work` there and takes another
+/// checkpoint.
 fn away(script: &str, from: &str, work: &str) -> World {
     let mut world = World::new(script);
     world.take(from);

@@ -1,4 +1,4 @@
-//! Large trees. Bytes are asserted; times are printed, since they depend on the machine.
+//! Tests with large trees. They assert the number of bytes sent, and only print times, which depend on the machine.
 
 use std::time::Instant;
 

@@ -20,7 +20,7 @@ fn clones_share_one_history() {
         assert!(sent(&taken) < 4000 && taken.history.is_some() == adds, "{taken:?}");
         assert!(!world.has_stored("private-work"));
     }
-    // A base whose objects this vault has never seen.
+    // The new vault has never seen the objects of the base checkpoint.
     world.vault = world.new_vault();
     world.sh("ahead", "echo 4 >f; save fourth");
     let taken = world.travel("ahead", "ahead3");
@@ -48,7 +48,7 @@ fn a_long_line_has_few_packs_and_misses_no_quick_edit() {
 fn superseded_objects_go() {
     let mut world = World::new(SMALL);
     let mut last = world.take("a").checkpoint;
-    // Few files become loose objects, many a pack.
+    // A few large files become loose objects; many small ones become a pack.
     for size in [100_000, 100_000, 100_000, 1500, 1500, 1500] {
         world.sh("a", &format!("{NOISE} | split -b {size}"));
         last = world.try_take("a", Some(&last)).unwrap().unwrap().checkpoint;

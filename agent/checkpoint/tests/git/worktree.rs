@@ -1,4 +1,4 @@
-//! Trees for sessions on the same machine, and their settings.
+//! Tests of cloning a work tree for a session on the same machine, and of reading `.stratavore.yaml`.
 
 use stratavore_checkpoint::{Error, Settings, branch, worktree};
 

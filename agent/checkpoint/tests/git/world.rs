@@ -1,4 +1,5 @@
-//! A directory with a session in `a`, and a stand-in for the store.
+//! The fixture of the checkpoint tests: a temporary home directory. It holds a session's work tree in `a`, the session's vault
+//! (its private git objects), and a directory `store` that stands in for the cluster's storage of packs.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -46,7 +47,8 @@ impl World {
         output(self.command(Path::new("bash")).args(["-ec", &script]).current_dir(self.at(dir)))
     }
 
-    /// Runs the calling test again with this world as its home, where [`inner_home`] answers.
+    /// Runs the calling test again in a child process with this directory as its home. There [`inner_home`] returns the
+    /// directory.
     pub(crate) fn again(&self, variables: &[(&str, &str)]) {
         let mut command = self.command(&std::env::current_exe().unwrap());
         command.args(["--exact", std::thread::current().name().unwrap()]).env("INNER_HOME", self.dir.path());
@@ -66,7 +68,7 @@ impl World {
         self.vault.take(&take, &|_| ())
     }
 
-    /// The end of a turn.
+    /// Takes a checkpoint and moves its new packs to `store`, as the agent does at the end of a turn.
     #[track_caller]
     pub(crate) fn take(&mut self, tree: &str) -> Taken {
         let taken = self.try_take(tree, self.base.as_ref()).unwrap().expect("a change");
@@ -105,6 +107,7 @@ impl World {
         self.vault.restore(self.last(), &self.at(tree), &|_| ()).unwrap();
     }
 
+    /// Takes a checkpoint of `from`, restores it in `to`, and asserts that files and git state are equal.
     #[track_caller]
     pub(crate) fn travel(&mut self, from: &str, to: &str) -> Taken {
         let taken = self.take(from);
@@ -116,7 +119,7 @@ impl World {
         taken
     }
 
-    /// To the branch `s`.
+    /// Pulls the last checkpoint into `repository` as the branch `s`.
     pub(crate) fn pull(&self, repository: &str) -> Result<Pulled> {
         let vault = self.new_vault();
         vault.borrow_from(&self.at(repository))?;

@@ -1,4 +1,5 @@
-//! Builds an archive client from the archive's address and options.
+//! Builds the client for the archive, the object storage (such as S3) that holds a copy of the session store, from its address
+//! and options.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -20,11 +21,11 @@ use crate::{Error, Result};
 pub struct ArchiveConfig {
     /// `s3://bucket/prefix`, `gs://…`, `az://…` or `file:///directory`.
     pub url: String,
-    /// As the crate `object_store` names them: `endpoint`, `region`, `access_key_id` and so on.
+    /// The options, named as in the crate `object_store`: `endpoint`, `region`, `access_key_id` and so on.
     pub options: Vec<(String, String)>,
 }
 
-/// Without the values of options, which may be secrets.
+/// Omits the values of options, which may be secrets.
 impl fmt::Debug for ArchiveConfig {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names: Vec<_> = self.options.iter().map(|(name, _)| name).collect();
@@ -85,7 +86,7 @@ impl ArchiveConfig {
                         "the archive's {name} is no address; write https://HOST"
                     )));
                 }
-                // An explicit `http://` is taken as intended.
+                // An explicit `http://` means that the user allows plain HTTP.
                 let plain = "allow_http".parse().ok().filter(|_| value.starts_with("http://"));
                 typed.splice(..0, plain.map(|key| (key, "true".to_owned())));
             }
@@ -94,14 +95,14 @@ impl ArchiveConfig {
         Ok(typed)
     }
 
-    /// Blocks: it reads the system's certificates.
+    /// Builds the client. Blocks, since it reads the system's certificates.
     pub(super) fn connect(&self) -> Result<Arc<dyn ObjectStore>> {
         if let Some(dir) = self.directory() {
             let files = LocalFileSystem::new_with_prefix(dir).map_err(|error| self.archive_error(&error))?;
             return Ok(Arc::new(files.with_fsync(true).with_automatic_cleanup(true)));
         }
         let (service, bucket, prefix) = self.parse()?;
-        // The loops retry on their own, and report the problem meanwhile.
+        // Few retries: the background loops retry on their own, and report the problem meanwhile.
         let retry =
             RetryConfig { max_retries: 1, retry_timeout: Duration::from_secs(5), ..Default::default() };
         // A login in the options must not be mixed with parts of another from the environment.
@@ -125,7 +126,7 @@ impl ArchiveConfig {
 
     pub(super) fn archive_error(&self, cause: &dyn fmt::Display) -> Error {
         let cause = cause.to_string();
-        // Past its message, a server's refusal repeats the request with its token.
+        // Cut the text after the message, since the rest of a server's error repeats the request with its token.
         let mut cause = cause.split("</Message>").next().unwrap_or_default().replace(char::is_control, " ");
         for (name, value) in &self.options {
             let name = name.to_ascii_lowercase();

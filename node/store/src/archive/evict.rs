@@ -1,4 +1,5 @@
-//! Frees space on this node by evicting streams that the archive has, after reading them back from there.
+//! Frees disk space on this node by evicting streams (the session store's append-only files) that the archive has. The archive is
+//! the store's copy in object storage. A stream is evicted only after its bytes were read back from there and checked.
 
 use std::sync::Arc;
 
@@ -9,8 +10,9 @@ use crate::node::{Node, lock};
 use crate::wire::{Entry, State};
 use crate::{Error, JOURNAL, Key, Result};
 
-/// Percent of the bound at which eviction begins, well before the alarm at 80, and at which it ends.
+/// Eviction begins at this percentage of the store's size limit, well before the alarm at 80.
 pub(super) const EVICTION_PERCENT: u64 = 70;
+/// Eviction ends at this percentage.
 const RELIEVED: u64 = 60;
 
 impl Node {
@@ -19,7 +21,8 @@ impl Node {
             let outcome = self.make_room(archive).await;
             note(&mut lock(&archive.notes).evict_error, &outcome);
             lock(&archive.recent).retain(|reading| reading.at.elapsed() < self.pace.round * 10);
-            // Prioritization lasts a little while, since the leader may be the last to get the end of a turn.
+            // A session stays prioritized for upload for a while, since the leader may be the last node to receive its newest
+            // bytes.
             lock(&archive.notes).hurried.retain(|_, at| at.elapsed() < self.pace.round * 2);
             self.rest(if outcome.is_ok() { 1.0 } else { 5.0 }).await;
         }
@@ -41,7 +44,7 @@ impl Node {
         outcome
     }
 
-    /// Candidates for eviction: blobs before journals, and the oldest first.
+    /// The candidates for eviction, the oldest first. Journals (the sessions' transcripts) come after all other streams.
     fn spare(&self) -> Vec<Entry> {
         if !self.disk.is_nearly_full(EVICTION_PERCENT) {
             return Vec::new();
@@ -69,7 +72,8 @@ impl Node {
                     other => other?,
                 },
                 None => {
-                    // It may be missing because of a deletion that this node has not heard of.
+                    // The object may be missing because the stream was deleted without this node's knowledge. Asking a majority
+                    // fails in that case.
                     self.look(key).await?;
                     let to = own.end.offset.min((point.offset / BLOCK + 1) * BLOCK);
                     let new = archive.put(key, self.fetch_all(key, point.offset, to).await?).await?;

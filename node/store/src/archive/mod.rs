@@ -1,4 +1,6 @@
-//! The archive as one node sees it: the requests to it, and what the loops know of its health.
+//! One node's client for the archive, the encrypted copy of the session store in object storage such as S3. It lists, reads,
+//! writes and deletes objects, and tracks the archive's health. Each object holds a byte range of a stream (an append-only file).
+//! A scope is the group of streams of one session, and a tombstone marks a stream or scope as deleted.
 
 mod config;
 mod evict;
@@ -36,15 +38,18 @@ pub(crate) struct Archive {
 struct ArchiveStatus {
     /// Since when this node has been waiting for the archive in order to catch up.
     needed: Option<Instant>,
+    /// Whether a listing of the archive has ever returned an object.
     answered: bool,
-    /// This node has taken over all that the archive had.
+    /// Whether this node has added the archive's streams and tombstones to its own catalog.
     adopted: bool,
+    /// The scopes whose new bytes are uploaded without the usual delay, and when that was asked for.
     hurried: BTreeMap<String, Instant>,
     upload_error: Option<String>,
     evict_error: Option<String>,
     leader_error: Option<String>,
 }
 
+/// The object list of a recently read stream, and the bytes last read from it.
 #[derive(Clone)]
 struct Reading {
     key: Key,
@@ -53,7 +58,7 @@ struct Reading {
     at: Instant,
 }
 
-/// All that the archive has.
+/// The streams and tombstones in the archive.
 #[derive(Default)]
 struct Contents {
     streams: BTreeMap<Key, Vec<Object>>,
@@ -65,14 +70,14 @@ impl Archive {
         Self { config, cluster, client: OnceCell::new(), notes: Mutex::default(), recent: Mutex::default() }
     }
 
-    /// Asks the loop to adopt the archive's contents, and returns whether that is done.
+    /// Asks the upload loop to add the archive's contents to this node's catalog, and returns whether it has done so.
     pub(crate) fn need(&self) -> bool {
         let mut notes = lock(&self.notes);
         notes.needed.get_or_insert_with(Instant::now);
         notes.adopted
     }
 
-    /// Whether the archive has failed, or been unresponsive for half as long as operations wait.
+    /// Whether the archive has failed, or has not responded for half of `pace.max_wait`.
     pub(crate) fn is_unavailable(&self, pace: Pace) -> bool {
         let notes = lock(&self.notes);
         let overdue = notes.needed.is_some_and(|since| since.elapsed() > pace.max_wait / 2);
@@ -98,7 +103,7 @@ impl Archive {
     }
 
     async fn client(&self) -> Result<&Arc<dyn ObjectStore>> {
-        // A directory that is not mounted must not pass for an empty archive.
+        // A directory that is not mounted must not be mistaken for an empty archive.
         if let Some(dir) = self.config.directory() {
             tokio::fs::metadata(dir).await.map_err(|error| self.config.archive_error(&error))?;
         }
@@ -185,7 +190,7 @@ impl Archive {
             paths.retain(|path| *path != tombstone);
         }
         self.remove(paths).await?;
-        // No list shows the files that a killed node had half written.
+        // Remove the directory too, since listings do not show the files that a killed node left half written.
         if let Some(dir) = self.config.directory() {
             unless_missing(tokio::fs::remove_dir_all(dir.join(objects)).await)?;
         }
@@ -218,7 +223,7 @@ impl Archive {
     }
 }
 
-/// Keeps the outcome for `status`, and logs an error once.
+/// Stores the error for `stratavore status`, and logs only when the archive starts or stops failing.
 fn note(slot: &mut Option<String>, outcome: &Result<()>) {
     match (&slot, outcome) {
         (None, Err(error)) => {

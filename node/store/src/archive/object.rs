@@ -1,4 +1,6 @@
-//! One object of the archive: its name, which encodes the byte range that it covers (S5), and its encryption.
+//! One object in the archive, the session store's copy in object storage. An object holds a byte range of one stream (an
+//! append-only file), compressed and encrypted. Its name gives the range by offsets and checksums, so that objects can be
+//! compared however the bytes were split (rule S5 in docs/protocol.md).
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 use aws_lc_rs::digest::{SHA256, digest};
@@ -8,7 +10,7 @@ use object_store::path::Path;
 use crate::wire::{Chunk, Point};
 use crate::{Error, Key, Result};
 
-/// No object spans a multiple of this. So each takes one request, and no upload stays unfinished.
+/// No object crosses a multiple of this offset. So each object takes one request, and no multipart upload can stay unfinished.
 pub(super) const BLOCK: u64 = 4 << 20;
 const MAGIC: &[u8] = b"SVA1";
 
@@ -24,7 +26,7 @@ impl Object {
         format!("{}-{}", label(key, self.start, self.end), self.size).into()
     }
 
-    /// `None` for objects that are not ours, or were only partly written.
+    /// Parses an entry of a listing. `None` for objects that the store did not write, or wrote only partly.
     pub(super) fn listed(meta: &ObjectMeta) -> Option<(Key, Self)> {
         let (stream, name) = meta.location.as_ref().strip_prefix("streams/")?.rsplit_once('/')?;
         let [start, end, before, after, _] = name.split('-').collect::<Vec<_>>()[..] else { return None };
@@ -52,7 +54,7 @@ impl Object {
         Ok((Self { start, end, size: bytes.len() as u64 }, bytes))
     }
 
-    /// If the object is unusable, fails with [`Error::Io`] and no other error.
+    /// Decrypts and checks the object's bytes. If they are unusable, fails with [`Error::Io`] and no other error.
     pub(super) fn open(&self, key: &Key, bytes: &[u8], secrets: &[[u8; 32]]) -> Result<Chunk> {
         let unreadable = |why| Error::Io(format!("the archive's object {} {why}", self.path(key)));
         let named = secrets.iter().find_map(|secret| Some((secret, bytes.strip_prefix(&head(secret)[..])?)));
@@ -73,7 +75,7 @@ impl Object {
     }
 }
 
-/// Authenticated with the bytes, so that no object can pass for another.
+/// The object's name without its size. It is authenticated with the bytes, so that no object can be substituted for another.
 fn label(key: &Key, start: Point, end: Point) -> String {
     format!(
         "streams/{}/{:014}-{:014}-{:08x}-{:08x}",
@@ -85,6 +87,7 @@ fn label(key: &Key, start: Point, end: Point) -> String {
     )
 }
 
+/// The start of every object: the format's magic bytes, and a fingerprint of the key.
 fn head(secret: &[u8; 32]) -> Vec<u8> {
     [MAGIC, &digest(&SHA256, secret).as_ref()[..8]].concat()
 }

@@ -1,4 +1,6 @@
-//! Keeps nodes and archive in sync: adopts streams that only the archive has and, on the leader, uploads and deletes.
+//! Keeps the nodes in sync with the archive, the session store's copy in object storage. A node adopts streams (append-only
+//! files) that only the archive has: it adds them to its catalog without fetching their bytes. The leader also uploads new bytes
+//! and deletes removed streams. Times are counted in rounds of `Pace::round`, one second by default.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,17 +19,17 @@ use crate::{Error, Key, Result};
 
 /// How many rounds new bytes wait for more before upload, unless they are prioritized.
 const GATHER: u32 = 45;
-/// Rounds until the archive is listed again, to find what it has lost or a former leader has added.
+/// The rounds until the archive is listed again, to find objects that it has lost or that a former leader has added.
 const RELIST: u32 = 6 * 3600;
 /// A block with this many objects is compacted.
 const OBJECTS_MAX: usize = 16;
 
-/// What the leader knows from one listing to the next.
+/// The leader's view of the archive since the last listing, and its pending work.
 struct UploadPlan {
     contents: Contents,
     listed: Instant,
     cursor: u64,
-    /// What is to be uploaded or deleted, and when.
+    /// The streams to upload or delete, each with the time at which it is due.
     due: BTreeMap<Key, Instant>,
     failed: BTreeMap<Key, Error>,
 }
@@ -88,7 +90,7 @@ impl Node {
 
     async fn adopt_stream(self: &Arc<Self>, archive: &Archive, key: &Key, end: Point) -> Result<()> {
         let own = self.disk.state(key)?;
-        // A node that only lags gets the bytes themselves by repair.
+        // Skip a stream that the nodes have in full. If this node merely lags, it fetches the bytes from the other nodes.
         if own.end.offset >= end.offset
             || (self.disk.is_caught_up() && self.look(key).await?.longest().end.offset >= end.offset)
         {
@@ -131,7 +133,7 @@ impl Node {
         corrections
     }
 
-    /// Runs the jobs that are due. Fails if none of them succeeded.
+    /// Runs the uploads and deletions that are due. Fails if none of them succeeded.
     async fn carry_out(self: &Arc<Self>, archive: &Archive, plan: &mut UploadPlan) -> Result<()> {
         loop {
             let corrections = self.revise(plan);
@@ -173,7 +175,8 @@ impl Node {
         }
     }
 
-    /// Uploads one object, so that a large stream delays no other, or deletes. True if nothing is left to do.
+    /// Uploads the next object of a stream, or deletes the stream from the archive. Only one object is uploaded, so that a large
+    /// stream delays no other. Returns true if nothing is left to do.
     async fn bring_up(
         self: &Arc<Self>,
         archive: &Archive,
@@ -182,7 +185,7 @@ impl Node {
     ) -> Result<bool> {
         if self.disk.state(key).is_ok() {
             let uploaded = self.upload(archive, key, objects).await;
-            // A deletion may have overtaken the upload, and this node may no longer lead.
+            // Check again: the stream may have been deleted during the upload, and this node may no longer be the leader.
             if self.disk.state(key).is_ok() && uploaded != Err(Error::Deleted) {
                 return uploaded;
             }
@@ -201,7 +204,7 @@ impl Node {
         key: &Key,
         objects: &mut Vec<Object>,
     ) -> Result<bool> {
-        // Only bytes that a majority has: others may still be contradicted.
+        // Upload only bytes that a majority has, since other bytes may still be replaced. An empty append returns that length.
         let length = self.append(key, 0, Bytes::new()).await?;
         let base = self.disk.state(key)?.base;
         let from = match reach(objects, Point::default()).offset {
@@ -238,7 +241,8 @@ impl Node {
 /// Streams processed between two checks for changes.
 const JOBS_MAX: usize = 64;
 
-/// The streams that have waited longest, with their objects.
+/// The due streams that have waited longest, with their objects. With `tight`, the disk is nearly full and uploads are not
+/// delayed.
 fn choose(archive: &Archive, plan: &mut UploadPlan, tight: bool) -> Vec<(Key, Vec<Object>)> {
     let (now, hurried) = (Instant::now(), lock(&archive.notes).hurried.clone());
     let mut first = BTreeSet::new();

@@ -1,4 +1,6 @@
-//! The in-memory catalog of this node's streams: by name, and in order of change, so that no loop scans idle streams.
+//! The in-memory catalog of this node's streams, the session store's append-only files. It is indexed by name and by order of
+//! change, so that no background loop has to scan idle streams. A scope is the group of streams of one session, and a tombstone
+//! is the state that marks a stream or scope as deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -12,6 +14,7 @@ pub(crate) struct Catalog {
     states: BTreeMap<Arc<Key>, (u64, State)>,
     changes: BTreeMap<u64, Arc<Key>>,
     last_change: u64,
+    /// Whether this node is caught up: it has all acknowledged data, and so counts towards majorities.
     pub whole: bool,
     pub bytes: u64,
     pub unarchived: u64,
@@ -20,14 +23,14 @@ pub(crate) struct Catalog {
 }
 
 impl Catalog {
-    /// An unknown stream is an empty one.
+    /// The state of a stream. An unknown stream counts as empty.
     pub(crate) fn state(&self, key: &Key) -> Result<State> {
         let of = |key: &Key| self.states.get(key).map(|(_, state)| *state).unwrap_or_default();
         let state = of(key);
         if state.deleted || of(&Key::of_scope(&key.scope)).deleted { Err(Error::Deleted) } else { Ok(state) }
     }
 
-    /// Nothing replaces a tombstone (S3).
+    /// Sets the state, unless the stream or its scope is deleted: a deletion is final (rule S3 in docs/protocol.md).
     pub(super) fn set(&mut self, key: &Key, state: State) {
         if self.state(key).is_err() {
             return;

@@ -1,5 +1,6 @@
-//! Reads, extends and removes the files of streams. Bytes are synced before the ledger names them, and the ledger is synced before a
-//! file is removed.
+//! Reads, extends and removes this node's files of streams, the session store's append-only byte sequences. A file consists of
+//! compressed pieces, which a `Table` lists. The ledger is the log on disk of each stream's length and state. Bytes are synced
+//! before the ledger names them, and the ledger is synced before a file is removed.
 
 use std::fs::{self, File};
 use std::io;
@@ -13,7 +14,7 @@ use crate::wire::{Chunk, Point, State};
 use crate::{CHUNK_MAX, Error, Key, Result};
 
 impl Disk {
-    /// Empty if this node has no intact bytes at `offset`.
+    /// Reads at most `max` bytes. The chunk is empty if this node has no intact bytes at `offset`.
     pub(crate) fn read(&self, key: &Key, offset: u64, max: u64) -> Result<Chunk> {
         let slot = self.slot(key);
         let mut table = lock(&slot);
@@ -29,7 +30,8 @@ impl Disk {
         }
     }
 
-    /// Appends the new part of `chunk`, or nothing if that would leave a gap. The archive has everything before `base`.
+    /// Appends the new part of `chunk`, or nothing if that would leave a gap. The archive (the copy in object storage) has
+    /// everything before `base`.
     pub(crate) fn write(&self, key: &Key, base: Point, chunk: &Chunk) -> Result<State> {
         let slot = self.slot(key);
         let mut table = lock(&slot);
@@ -56,13 +58,13 @@ impl Disk {
             added.and_then(|(end, size, pieces)| self.update(key, |old| State { end, size, pieces, ..old }));
         if result.is_err() {
             *table = None;
-            // A deletion may have swept before the file was created.
+            // The stream may have been deleted, and its files removed, just before this file was created.
             self.remove_unused(key)?;
         }
         result
     }
 
-    /// Whether this copy has the same bytes before `point`.
+    /// Whether this node's copy has the same bytes before `point`, judged by the checksum in `point`.
     fn passes(&self, key: &Key, state: State, table: &mut Option<Table>, point: Point) -> io::Result<bool> {
         if state.held() == 0 || point.offset < state.base.offset {
             return Ok(point.offset < state.base.offset || point == state.end);
@@ -113,7 +115,8 @@ impl Disk {
         Ok((file, table.insert(known)))
     }
 
-    /// Records damage for the repair loop. The length stays known, so the node still counts for reading.
+    /// If `error` means damage, records that for the repair loop. The stream's length stays known, so the node still counts in a
+    /// majority for reading.
     pub(super) fn mark_damaged(&self, key: &Key, error: io::Error) -> Error {
         let mut catalog = self.catalog();
         match catalog.state(key) {
@@ -128,6 +131,7 @@ impl Disk {
         }
     }
 
+    /// Drops this node's bytes of the stream, and lets its copy continue from `base`.
     fn begin_at(&self, key: &Key, base: Point, table: &mut Option<Table>) -> Result<State> {
         *table = None;
         let had_file = self.state(key)?.held() > 0;
@@ -189,7 +193,7 @@ impl Disk {
         unless_missing(fs::remove_file(self.path(key)))
     }
 
-    /// Where a file is kept that could not be repaired.
+    /// The path at which a file that could not be repaired is kept.
     pub(super) fn path_aside(&self, key: &Key) -> PathBuf {
         self.dir.join(format!("streams/{}~damaged", key.path()))
     }
@@ -199,7 +203,7 @@ pub(crate) fn conflict(key: &Key) -> Error {
     Error::Conflict(format!("{key} already has other bytes at this place; write these under a new name"))
 }
 
-/// Recovers from the files what a missing or damaged ledger lacks.
+/// Adds to the catalog the stream lengths that a missing or damaged ledger lacks, by scanning the files.
 pub(super) fn recover(streams: &Path, catalog: &mut Catalog) -> io::Result<()> {
     let inside = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     for path in inside(streams).flat_map(|scope| inside(&scope)) {

@@ -1,5 +1,6 @@
-//! The catalog on disk: a checksummed line for each change. Only the ledger is read at startup, and it distinguishes a torn tail, which
-//! was never acknowledged, from bytes that were lost.
+//! The ledger: the file that makes the catalog (this node's list of the session store's streams and their lengths) durable. It
+//! has a checksummed line for each change, and is the only file read at startup. With the recorded lengths, a node can tell a
+//! half-written append, which was never acknowledged, from acknowledged bytes that were lost.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, BufWriter, Write};
@@ -17,7 +18,8 @@ use crate::wire::State;
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Record {
-    /// The caught-up marker of S4. Being a line, it cannot outlive the lines that it attests.
+    /// This node has caught up with all acknowledged data, and counts towards majorities (rule S4 in docs/protocol.md). The
+    /// marker is a line of the ledger, so it is lost whenever the ledger is.
     Whole,
     Set(Key, State),
 }
@@ -41,14 +43,14 @@ pub(super) struct Ledger {
     pub file: Option<Arc<File>>,
     size: u64,
     pub lines: usize,
-    /// Rises with every line.
+    /// A counter that rises with every line, also across rewrites of the file.
     pub written: u64,
 }
 
 impl Ledger {
-    /// Also returns whether the file existed and was intact.
+    /// Loads the ledger into `catalog`. Also returns whether the file existed and was intact.
     pub(super) fn open(dir: &Path, catalog: &mut Catalog) -> io::Result<(Self, bool)> {
-        // What a killed process wrote can be read, yet may not be synced.
+        // `written` starts at 1 to force a first sync: lines that a killed process wrote can be read, but may not be on disk yet.
         let mut ledger = Self { path: dir.join("ledger"), written: 1, ..Self::default() };
         let file = match File::options().read(true).write(true).open(&ledger.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok((ledger, false)),

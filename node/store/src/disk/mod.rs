@@ -1,4 +1,6 @@
-//! This node's copy of the store on disk. Everything here blocks, except reading the catalog.
+//! This node's copy of the session store on disk. Each stream (an append-only byte sequence) is one file of compressed pieces,
+//! which its table lists. The catalog holds the state of all streams in memory, and the ledger is the log file that makes the
+//! catalog durable. Everything here blocks, except reading the catalog.
 //!
 //! Locks are taken in this order: a stream's table, `synced`, `ledger`, `catalog`.
 
@@ -24,7 +26,7 @@ use crate::node::lock;
 use crate::wire::{Entry, State};
 use crate::{Error, JOURNAL, Key, Result};
 
-/// Left free for the Raft log, unless a twentieth of the file system is less.
+/// The disk space that the store leaves free for the Raft log, or a twentieth of the file system if that is less.
 const RESERVE: u64 = 512 << 20;
 
 /// The lock of a stream, with its table once that was read.
@@ -37,9 +39,9 @@ pub(crate) struct Disk {
     ledger: Mutex<Ledger>,
     /// How much of the ledger is synced. Callers that wait here share the next sync.
     synced: Mutex<u64>,
-    /// After a failed sync the ledger's content is unknown.
+    /// Whether a sync has failed. The ledger's content on disk is unknown after that.
     failed: AtomicBool,
-    /// With whether each was used since the last trim.
+    /// The lock and table of each stream, and whether it was used since the last `trim`.
     slots: Mutex<HashMap<Key, (Slot, bool)>>,
 }
 
@@ -90,7 +92,7 @@ impl Disk {
         self.failed.load(SeqCst) || lock(&self.ledger).is_gone()
     }
 
-    /// Durable once `sync` has returned.
+    /// Changes a stream's state. The change is durable once `sync` has returned.
     fn update(&self, key: &Key, change: impl FnOnce(State) -> State) -> Result<State> {
         let mut ledger = lock(&self.ledger);
         let old = self.state(key)?;
@@ -125,7 +127,7 @@ impl Disk {
         self.sync()
     }
 
-    /// Sets the tombstone of a stream or scope.
+    /// Marks a stream, or all streams of a scope (a session), as deleted.
     pub(crate) fn set_tombstone(&self, key: &Key) -> Result<()> {
         unless_deleted(self.update(key, |_| State { deleted: true, ..State::default() }))
     }
@@ -161,9 +163,11 @@ impl Disk {
         self.dir.join("streams").join(key.path())
     }
 
+    /// Fails if `more` bytes would exceed the size limit. Journals (the sessions' transcripts) may exceed it by an eighth.
     pub(crate) fn check_room(&self, key: &Key, more: u64) -> Result<()> {
         let (bytes, max) = (self.catalog().bytes, self.bytes_max);
-        // The other nodes together may have more than the limit, and a leader frees no space before it is caught up.
+        // The limit does not apply while catching up: the other nodes together may hold more than it allows, and a leader frees
+        // no space before it is caught up.
         let whole = self.is_caught_up();
         let favoured = key.file == JOURNAL || !whole;
         if whole && bytes + more > max.saturating_add(if favoured { max / 8 } else { 0 }) {
@@ -175,7 +179,7 @@ impl Disk {
         self.check_free(more, if favoured { 110 } else { 150 })
     }
 
-    /// Fails unless `percent` of the reserve stay free after `more` bytes.
+    /// Fails unless `percent` of `RESERVE` stay free after writing `more` bytes.
     pub(crate) fn check_free(&self, more: u64, percent: u64) -> Result<()> {
         let Some(system) = self.dir.ancestors().find_map(|dir| rustix::fs::statvfs(dir).ok()) else {
             return Ok(());
@@ -191,7 +195,7 @@ impl Disk {
         )))
     }
 
-    /// True if more than `percent` of the bound are used, or the file system will soon refuse.
+    /// True if more than `percent` of the size limit is used, or the file system's free space is close to `RESERVE`.
     pub(crate) fn is_nearly_full(&self, percent: u64) -> bool {
         let bytes = self.catalog().bytes;
         bytes > self.bytes_max / 100 * percent || self.check_free(0, 200).is_err()

@@ -1,4 +1,5 @@
-//! The file of one stream: zstd frames, each after a header that says which bytes it covers.
+//! The file format of one stream (an append-only byte sequence) of the session store. The file is a series of pieces. Each piece
+//! is a zstd frame after a header that says which bytes of the stream it covers.
 
 use std::fs::File;
 use std::io;
@@ -77,7 +78,7 @@ impl Table {
         rest.split_first().filter(|(first, _)| first.start.offset <= offset).ok_or_else(damage)
     }
 
-    /// Stops before a damaged piece, and fails only if that is the first.
+    /// Reads at most `max` bytes from `offset`. Stops before a damaged piece, and fails only if the first piece is damaged.
     pub(super) fn read(&self, file: &File, offset: u64, max: u64) -> io::Result<Chunk> {
         let (first, later) = self.from(offset)?;
         let Chunk { start, bytes } = first.read(file)?.part(offset, max);

@@ -1,4 +1,5 @@
-//! Rewrites a stream into a new file, beside the old one, which keeps growing. One rewrite at a time.
+//! Rewrites the file of a stream (an append-only byte sequence of the session store) to compact or repair it. The new file, the
+//! draft, is written beside the old one, which keeps taking appends. Only one rewrite runs at a time.
 
 use std::fs::{self, File};
 use std::io;
@@ -12,7 +13,7 @@ use crate::{CHUNK_MAX, Key, Result};
 pub(crate) struct Draft {
     file: File,
     table: Table,
-    /// The stream when the draft was begun.
+    /// The stream's state when the draft was begun.
     begun: State,
 }
 
@@ -41,7 +42,7 @@ impl Disk {
 
     /// Replaces the file with `draft`. A draft that ends early truncates the stream there.
     pub(crate) fn replace(&self, key: &Key, mut draft: Draft) -> Result<()> {
-        // Syncs most of it before appends have to wait.
+        // Sync most of the draft before taking the lock, which makes appends wait.
         draft.file.sync_data()?;
         let slot = self.slot(key);
         let mut table = lock(&slot);
@@ -63,7 +64,8 @@ impl Disk {
             return Err(conflict(key));
         }
         draft.file.sync_data()?;
-        // After a crash the ledger must not name a length in the middle of a compacted piece.
+        // Sync the ledger (the log of stream lengths) first. After a crash it must not name a length in the middle of a compacted
+        // piece.
         self.sync()?;
         *table = None;
         path.parent().map_or(Ok(()), make_dir)?;

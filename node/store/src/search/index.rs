@@ -1,5 +1,6 @@
-//! The tantivy index: a document for each line. Each document records where its line ends, so a journal's indexing progress is committed
-//! with the lines themselves. Everything here blocks.
+//! The tantivy index for searching sessions. It has a document for each line of each journal, the append-only stream that holds a
+//! session's transcript. Each document records the offset at which its line ends, so the indexing progress is committed together
+//! with the lines. Everything here blocks.
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
@@ -50,7 +51,7 @@ impl Index {
             return Err(TantivyError::InternalError("a file does not have its checksum".into()));
         }
         let reader = index.reader_builder().reload_policy(ReloadPolicy::Manual).try_into()?;
-        // The first commit resumes the removals that a stop has interrupted.
+        // `changed` starts as true, so that the first commit resumes removals that a shutdown interrupted.
         Ok(Self { index, reader, writer: None, changed: true, idle_commits: 0 })
     }
 
@@ -80,7 +81,7 @@ impl Index {
                 let options =
                     IndexWriterOptions::builder().num_worker_threads(1).num_merge_threads(2).build();
                 let writer = self.index.writer_with_options(options)?;
-                // Only a merge takes deleted lines out of the files, so one of them is reason enough.
+                // Only a merge removes deleted lines from the files, so a single deleted line must trigger one.
                 let mut policy = LogMergePolicy::default();
                 policy.set_del_docs_ratio_before_merge(f32::MIN_POSITIVE);
                 policy.set_max_docs_before_merge(u32::MAX as usize);
@@ -129,12 +130,13 @@ impl Index {
     }
 
     pub(super) fn close(self) {
-        // Whatever has failed here is found when the index is opened again.
+        // Errors are ignored: any damage is found when the index is opened again.
         self.writer.map(IndexWriter::wait_merging_threads);
     }
 }
 
-/// For each scope, the first line that contains all of `wanted`. `scope_of` knows the streams that may be shown.
+/// For each scope (session), the first line that contains all of `wanted`. `scope_of` returns a stream's scope, or `None` if the
+/// stream must not be shown.
 pub(super) fn find(
     searcher: &Searcher,
     wanted: &[String],

@@ -1,4 +1,6 @@
-//! Search: the index follows the journals of this node, and is rebuilt from them whenever it fails.
+//! Full-text search in sessions. A background loop adds the new lines of this node's journals (the append-only streams that hold
+//! transcripts) to an index, and rebuilds the index whenever it fails. The beginning of a journal may be only in the archive, the
+//! store's copy in object storage.
 
 mod index;
 mod words;
@@ -34,7 +36,7 @@ pub(crate) struct Search {
 struct Indexed {
     journals: HashMap<u64, Journal>,
     searcher: Option<Searcher>,
-    /// Whether each lane has once run out of work on a caught-up node.
+    /// For each [`Lane`], whether it has at some time indexed everything while this node had all acknowledged data.
     complete: [bool; 2],
     /// A search has failed on the index.
     broken: Option<Error>,
@@ -45,11 +47,12 @@ struct Journal {
     key: Key,
     /// The end of the last indexed line.
     done: u64,
-    /// No line ends between `done` and here.
+    /// How far the journal has been read. No line ends between `done` and here.
     seen: u64,
 }
 
-/// Journals that begin in the archive are followed separately, so that an unavailable archive does not delay the others.
+/// The two indexing tasks. Journals that begin in the archive have their own, so that an unavailable archive does not delay the
+/// others.
 #[derive(Clone, Copy, PartialEq)]
 enum Lane {
     Local,
@@ -147,7 +150,7 @@ impl Node {
         self.commit_index(false)
     }
 
-    /// Returns only when the index has failed.
+    /// Indexes the journals of one lane as they grow. Returns only when the index has failed.
     async fn lane(self: &Arc<Self>, lane: Lane) -> Result<()> {
         let (mut cursor, mut due, mut committed) = (0, BTreeMap::new(), Instant::now());
         loop {
@@ -199,7 +202,8 @@ impl Node {
         Ok(())
     }
 
-    /// Indexes one chunk and returns whether it was the last. The outer error is the index's, the inner the journal's.
+    /// Indexes one chunk and returns whether it was the last. The outer error means that the index failed; the inner one, that
+    /// the journal cannot be indexed now.
     async fn index_some(self: &Arc<Self>, key: &Key) -> Result<Result<bool>> {
         let Ok(state) = self.disk.state(key) else { return Ok(Ok(true)) };
         let fresh = || Journal { key: key.clone(), done: 0, seen: 0 };
@@ -235,7 +239,7 @@ impl Node {
         Ok((lines, new))
     }
 
-    /// False if the other lane or a deletion was quicker.
+    /// Adds the lines to the index. Returns false if the other lane has already added them, or the journal was deleted.
     fn add_lines(&self, seen_before: u64, lines: &[u8], new: Journal) -> Result<bool> {
         self.disk.check_free(lines.len() as u64, 100)?;
         let (stream, mut slot) = (id_of(&new.key), lock(&self.search.index));

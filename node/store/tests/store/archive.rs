@@ -1,4 +1,4 @@
-//! Tests of the archive: restoring from it, freeing space with it, and its faults.
+//! Tests of the archive, the session store's copy in object storage: restoring from it, freeing space with it, and its faults.
 
 use std::path::Path;
 
@@ -17,7 +17,7 @@ async fn farm_with(voters: u64, archive: ArchiveConfig) -> Farm {
     farm.running().await
 }
 
-/// For one or two voters, where each has all that was acknowledged.
+/// Waits until the archive has everything. Works only with one or two voters, where each node has all acknowledged bytes.
 async fn archived(farm: &Farm) {
     let leader = farm.world().leader;
     let scopes = settled!(farm.store(leader).scopes()).unwrap();
@@ -99,7 +99,7 @@ async fn s3_the_archive_remembers_a_deletion_that_all_nodes_have_forgotten() {
     let mut farm = farm_with(1, in_directory(dir.path())).await;
     farm.put(1, &blob("a"), 0, "plain words").await;
     farm.put(1, &blob("ab"), 0, "stays").await;
-    // Without being hurried.
+    // The upload happens without a call of `archive_soon`.
     until!(farm.store(1).status().unarchived_bytes == 0);
     assert!(!mentions(dir.path(), "plain words"));
     let object = files(&dir.path().join("streams/s-a")).remove(0);
@@ -107,7 +107,7 @@ async fn s3_the_archive_remembers_a_deletion_that_all_nodes_have_forgotten() {
     settled!(farm.store(1).delete("a")).unwrap();
     until!(!dir.path().join("streams/s-a").exists());
     farm.raze().await;
-    // As a former leader's late upload would.
+    // Put the object back, as a delayed upload of a former leader would.
     until!(
         std::fs::create_dir_all(object.parent().unwrap())
             .and_then(|()| std::fs::write(&object, &bytes))
@@ -162,7 +162,7 @@ async fn only_what_was_read_back_is_dropped_and_a_blob_may_outgrow_the_nodes() {
     assert!(farm.get(2, &blob("c")).await == bytes);
 }
 
-/// `check` only parses.
+/// `check` only parses, so this test contacts none of these addresses.
 #[test]
 fn addresses_and_options_are_checked() {
     let check = |url: &str, options: &[(&str, &str)]| {

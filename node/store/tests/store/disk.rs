@@ -1,4 +1,5 @@
-//! Crashes and damage.
+//! Tests that the store survives crashes and damaged files. The ledger is the file in which a node records the length of each
+//! stream.
 
 use crate::farm::{Farm, blob, edit, files, noise};
 

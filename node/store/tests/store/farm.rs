@@ -1,4 +1,4 @@
-//! Stores with links between them that can fail.
+//! The fixture of the store's tests: several nodes' stores in one process, connected by simulated links that can fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -15,6 +15,7 @@ pub(crate) fn is_long() -> bool {
     std::env::var("STRATAVORE_LONG").is_ok_and(|value| value == "1")
 }
 
+/// A seeded pseudo-random number generator.
 #[derive(Default)]
 pub(crate) struct Dice(pub u64);
 
@@ -26,7 +27,7 @@ impl Dice {
     }
 }
 
-/// Incompressible.
+/// Pseudo-random bytes, which do not compress.
 pub(crate) fn noise(seed: u64, length: usize) -> Vec<u8> {
     let (mut dice, mut bytes) = (Dice(seed), Vec::new());
     while bytes.len() < length {
@@ -124,7 +125,7 @@ pub(crate) struct Farm {
 }
 
 impl Farm {
-    /// Voters from 1 on, none of them open.
+    /// A cluster whose voters are numbered from 1. No store is open yet.
     pub(crate) fn plan(voters: u64) -> Self {
         let world = World {
             voters: vec![(1..=voters).collect()],
@@ -146,13 +147,13 @@ impl Farm {
         }
     }
 
-    /// For thousands of syncs, which would hold up every other test on the disk.
+    /// Keeps the files in `/dev/shm`, for tests whose thousands of syncs would slow down every other test on the disk.
     pub(crate) fn in_memory(mut self) -> Self {
         self.root = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
         self
     }
 
-    /// All nodes are caught up and run no loops, so nothing is repaired in the background.
+    /// Opens and initialises all stores without starting their loops, so nothing is repaired in the background.
     pub(crate) async fn still(self) -> Self {
         self.voters().into_iter().for_each(|node| self.open(node));
         settled!(self.store(1).found()).unwrap();
@@ -218,7 +219,7 @@ impl Farm {
         while std::fs::remove_dir_all(self.dir(node)).is_err() && self.dir(node).exists() {}
     }
 
-    /// Stops all nodes and takes their files.
+    /// Stops all nodes and deletes their files.
     pub(crate) async fn raze(&mut self) {
         for node in self.voters() {
             self.stop(node).await;
@@ -252,7 +253,7 @@ impl Farm {
         }
     }
 
-    /// What the node's file has, decoded as the manual says; `None` if it is missing or damaged.
+    /// The bytes in the node's file, decoded by the format in docs/store.md; `None` if the file is missing or damaged.
     pub(crate) fn held(&self, node: u64, key: &Key) -> Option<Vec<u8>> {
         let file = std::fs::read(self.file(node, key)).ok()?;
         let (mut rest, mut bytes, mut sum) = (&file[..], Vec::new(), crc32fast::Hasher::new());
@@ -285,7 +286,7 @@ impl Drop for Farm {
     fn drop(&mut self) {
         self.loops.values().for_each(JoinHandle::abort);
         let stores = self.world.lock().map(|mut world| std::mem::take(&mut world.stores)).unwrap_or_default();
-        // Else late writes would leave directories behind.
+        // Close the stores. Otherwise writes still in progress would leave directories behind.
         stores
             .values()
             .for_each(|store| futures::executor::block_on(tokio::task::unconstrained(store.close())));

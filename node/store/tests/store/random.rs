@@ -1,5 +1,5 @@
-//! Twenty writers while links fail, nodes restart and disks are torn, flipped and wiped: all that was
-//! acknowledged stays. The seed chooses the faults; the order of tasks is the machine's.
+//! A randomised test: twenty writers append while links fail, nodes restart and files are corrupted or wiped, and no acknowledged
+//! byte may be lost. The seed chooses the faults, but not the order in which tasks run.
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
@@ -11,7 +11,7 @@ use stratavore_store::{Error, Key};
 use crate::archive::in_directory;
 use crate::farm::{Dice, Farm, World, blob, edit, files, is_long, journal, noise};
 
-/// Gives what was acknowledged, or `None` after an acknowledged deletion.
+/// Runs one writer. Returns the bytes that were acknowledged, or `None` after an acknowledged deletion.
 async fn write(world: Arc<Mutex<World>>, key: Key, seed: u64, done: Arc<AtomicBool>) -> Option<Bytes> {
     let (bytes, mut dice, mut acknowledged) = (Bytes::from(noise(seed, 200_000)), Dice(seed), 0_usize);
     let doomed = seed.is_multiple_of(7);
@@ -51,7 +51,8 @@ async fn write(world: Arc<Mutex<World>>, key: Key, seed: u64, done: Arc<AtomicBo
     Some(bytes.slice(..acknowledged))
 }
 
-/// One disk at a time is damaged: two copies promise no more.
+/// Injects one fault and waits for recovery. Only one disk is damaged at a time, since a majority of two copies tolerates no
+/// more.
 async fn strike(farm: &mut Farm, dice: &mut Dice, keys: &[Key], kind: u64) {
     let node = 1 + dice.below(3);
     let key = &keys[dice.below(keys.len() as u64) as usize];
@@ -85,7 +86,7 @@ async fn strike(farm: &mut Farm, dice: &mut Dice, keys: &[Key], kind: u64) {
     }
     farm.start(node);
     if kind == 3 {
-        // The sums of a file that begins in the archive cannot be checked from outside.
+        // Also accept a changed file: `held` cannot verify the checksums of a stream whose beginning was evicted to the archive.
         let flipped = std::fs::read(&file).unwrap_or_default();
         until!(
             farm.held(node, key).is_some()

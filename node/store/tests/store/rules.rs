@@ -1,4 +1,6 @@
-//! Tests of S3, S4 and S5, each with the events that break the obvious design.
+//! Tests of three rules in docs/protocol.md. S3: only an explicit deletion removes a stream, and it is final. S4: every operation
+//! needs a majority of nodes that have caught up with all acknowledged data. S5: copies of a stream are compared by their bytes,
+//! however those were split into appends.
 
 use stratavore_store::{Error, Stream};
 
@@ -86,7 +88,7 @@ async fn s4_an_emptied_node_counts_only_after_catching_up() {
             farm.stop(1).await;
         }
         farm.wipe(1);
-        // As while it replays its log.
+        // The store looks unused while a node replays its Raft log.
         farm.world().unused = true;
         farm.start(1);
         farm.rounds(3).await;
@@ -166,7 +168,7 @@ async fn s5_joined_pieces_are_neither_missed_nor_fetched_for_ever() {
             farm.stop(3).await;
         }
     }
-    // Each piece costs 38 bytes.
+    // Each separately stored append adds 38 bytes, so the size shows that the appends were merged.
     until!((1..=2).all(|node| farm.store(node).status().bytes < 40_000 + 18 * 38));
     farm.start(3);
     farm.holds(3, &key, &bytes).await;

@@ -63,7 +63,7 @@ async fn the_index_goes_on_after_a_restart_and_is_rebuilt_after_damage() {
     assert_eq!(farm.found_in(1, "one").await, ["a"]);
 }
 
-/// Prints its times.
+/// Prints the search times; they are not asserted.
 #[tokio::test]
 async fn many_lines_at_the_real_pace() {
     let mut farm = Farm::plan(1);

@@ -1,4 +1,5 @@
-//! The S3 servers of `deploy/archives.sh`, on loopback, behind a listener that tests can shut.
+//! Starts the S3 servers that `deploy/archives.sh` installs, on loopback. Clients connect through a relay, which a test can
+//! switch off to simulate an outage.
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -19,7 +20,7 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Lists three names a page.
+    /// Starts moto, set to list only three objects a page.
     pub(crate) async fn moto() -> Self {
         let server = Self::start("moto_server", &["-H", "127.0.0.1", "-p", "0"]).await;
         let mut stream = TcpStream::connect(("127.0.0.1", server.port)).await.unwrap();
@@ -35,7 +36,7 @@ impl Server {
         server
     }
 
-    /// Checks signatures.
+    /// Starts rclone, which checks the signatures of requests.
     pub(crate) async fn rclone() -> Self {
         let login = format!("{KEY_ID},{SECRET}");
         Self::start("rclone", &["serve", "s3", "--addr", "127.0.0.1:0", "--auth-key", &login, "data"]).await

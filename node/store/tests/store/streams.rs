@@ -1,4 +1,4 @@
-//! Names, sizes, bounds and costs.
+//! Tests of the store's streams: legal names, size limits, and the cost of operations.
 
 use std::time::{Duration, Instant};
 
@@ -119,7 +119,7 @@ async fn many_streams_come_in_pages_and_cost_nothing_at_rest() {
     assert_eq!(settled!(farm.store(2).scopes()).unwrap().len() as u64, count + 1);
 }
 
-/// Prints its times.
+/// Prints the append times; they are not asserted.
 #[tokio::test]
 async fn twenty_writers_and_a_large_blob_at_the_real_pace() {
     let mut farm = Farm::plan(3);
