@@ -6,7 +6,7 @@ use crate::git::{Git, quoted, records, text};
 
 pub(crate) type Config = Vec<(String, String)>;
 
-const HARMLESS: &str = "core.autocrlf core.eol core.safecrlf core.filemode core.symlinks core.whitespace \
+const ALLOWED_KEYS: &str = "core.autocrlf core.eol core.safecrlf core.filemode core.symlinks core.whitespace \
     core.commentchar core.quotepath core.sparsecheckout core.sparsecheckoutcone user.name user.email \
     remote.*.url remote.*.pushurl remote.*.fetch remote.*.push remote.*.tagopt remote.*.prune remote.*.promisor \
     remote.*.partialclonefilter remote.*.lfsurl remote.pushdefault extensions.partialclone branch.*.remote \
@@ -43,10 +43,10 @@ fn parts(key: &str) -> (&str, Option<&str>, &str) {
     rest.rsplit_once('.').map_or((section, None, rest), |(middle, name)| (section, Some(middle), name))
 }
 
-fn is_harmless(key: &str) -> bool {
+fn is_allowed_key(key: &str) -> bool {
     let (section, middle, name) = parts(key);
     let pattern = format!("{section}.{}{name}", middle.map_or("", |_| "*."));
-    HARMLESS.split(' ').any(|known| known == pattern)
+    ALLOWED_KEYS.split(' ').any(|known| known == pattern)
 }
 
 /// The entries that may cross between machines, in either direction: allowlisted keys, with logins removed from their URLs.
@@ -54,17 +54,16 @@ pub(crate) fn for_other_machine(config: &Config) -> Config {
     let clean = |value: &str| text(&without_logins(value.as_bytes()));
     config
         .iter()
-        .filter(|entry| is_harmless(&entry.0))
+        .filter(|entry| is_allowed_key(&entry.0))
         .map(|(key, value)| (clean(key), clean(value)))
         .collect()
 }
 
-/// For a clone on the same machine, which must reach its remotes as the source does.
 /// The entries for a clone on the same machine. These include credentials, since the clone must reach its remotes as the source
 /// does.
-pub(crate) fn staying(config: &Config) -> Config {
+pub(crate) fn for_same_machine(config: &Config) -> Config {
     let also = ["credential.", "http.", "url.", "core.sshcommand", "core.excludesfile"];
-    let stays = |key: &str| is_harmless(key) || also.iter().any(|start| key.starts_with(start));
+    let stays = |key: &str| is_allowed_key(key) || also.iter().any(|start| key.starts_with(start));
     config.iter().filter(|entry| stays(&entry.0)).cloned().collect()
 }
 

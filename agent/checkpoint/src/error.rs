@@ -18,8 +18,8 @@ pub enum Error {
     DiskFull { path: PathBuf },
     #[error("cannot use {}: {cause}; check the path and its permissions", path.display())]
     File { path: PathBuf, cause: io::Error },
-    #[error("`git {command}` failed in {}: {said}; fix that and try again", path.display())]
-    Git { command: String, path: PathBuf, said: String },
+    #[error("`git {command}` failed in {}: {stderr_text}; fix that and try again", path.display())]
+    Git { command: String, path: PathBuf, stderr_text: String },
     #[error("`git {command}` did not end in {}; look for a hung disk, or a pipe in place of a file", path.display())]
     Stuck { command: String, path: PathBuf },
     /// After this error, [`crate::Vault::missing`] lists the packs to fetch.

@@ -65,7 +65,7 @@ impl Git {
     }
 
     /// Lets git read the configuration of the user on this machine: their ignore rules, filters and name.
-    pub(crate) fn personal(mut self) -> Self {
+    pub(crate) fn with_user_config(mut self) -> Self {
         const KEPT: [&str; 5] = [
             "GIT_CONFIG_GLOBAL",
             "GIT_CONFIG_SYSTEM",
@@ -106,7 +106,7 @@ impl Git {
     }
 
     /// Shortens the timeout, for read-only calls. They would block forever if a file of the repository were a named pipe.
-    pub(crate) fn brief(self) -> Self {
+    pub(crate) fn with_short_timeout(self) -> Self {
         Self { limit: Duration::from_mins(2), ..self }
     }
 
@@ -160,16 +160,16 @@ impl Git {
     }
 
     /// Runs git and gives the closure its stdin and stdout, for queries that depend on earlier replies.
-    pub(crate) fn talk<T>(
+    pub(crate) fn interact<T>(
         self,
-        talk: impl FnOnce(&mut dyn Write, &mut dyn BufRead) -> io::Result<T>,
+        interact: impl FnOnce(&mut dyn Write, &mut dyn BufRead) -> io::Result<T>,
     ) -> Result<T> {
         let dir = self.dir.clone();
         self.with_pipes(|stdin, stdout| {
             let (stdin, stdout) =
                 stdin.zip(stdout).ok_or_else(|| io::Error::other("no pipe to git")).at(&dir)?;
             let mut stdin = BufWriter::with_capacity(1 << 16, stdin);
-            let result = talk(&mut stdin, &mut BufReader::new(stdout)).at(&dir)?;
+            let result = interact(&mut stdin, &mut BufReader::new(stdout)).at(&dir)?;
             stdin.flush().at(&dir).map(|()| result)
         })
     }
@@ -184,17 +184,17 @@ impl Git {
         }?;
         let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
         let (alive, ended) = sync_channel::<()>(0);
-        let (result, said, (stuck, status)) = thread::scope(|scope| {
-            let said = scope.spawn(move || {
+        let (result, stderr_text, (stuck, status)) = thread::scope(|scope| {
+            let stderr_text = scope.spawn(move || {
                 let _alive = alive;
-                stderr.map(last_words).unwrap_or_default()
+                stderr.map(last_lines).unwrap_or_default()
             });
             let limit = self.limit;
             let end = scope.spawn(move || {
-                let late = ended.recv_timeout(limit) == Err(RecvTimeoutError::Timeout);
-                (late && child.kill().is_ok(), child.wait())
+                let timed_out = ended.recv_timeout(limit) == Err(RecvTimeoutError::Timeout);
+                (timed_out && child.kill().is_ok(), child.wait())
             });
-            (work(stdin, stdout), joined(said), joined(end))
+            (work(stdin, stdout), join_thread(stderr_text), join_thread(end))
         });
         let status = status.at(&self.dir)?;
         let (command, path) = (self.name, self.dir);
@@ -206,25 +206,29 @@ impl Git {
             || (result.is_err() && status.code().is_none())
         {
             result
-        } else if full.iter().any(|words| said.contains(words)) {
+        } else if full.iter().any(|words| stderr_text.contains(words)) {
             Err(Error::DiskFull { path })
         } else {
-            Err(Error::Git { command, path, said: if said.is_empty() { status.to_string() } else { said } })
+            Err(Error::Git {
+                command,
+                path,
+                stderr_text: if stderr_text.is_empty() { status.to_string() } else { stderr_text },
+            })
         }
     }
 }
 
 /// The last six lines of stderr, joined into one.
-fn last_words(stderr: impl Read) -> String {
+fn last_lines(stderr: impl Read) -> String {
     let mut lines = Vec::new();
     for line in BufReader::new(stderr).split(b'\n').map_while(io::Result::ok) {
-        lines.push(shown(&line, 400));
+        lines.push(printable(&line, 400));
         lines.drain(..lines.len().saturating_sub(6));
     }
     lines.join(" ")
 }
 
-pub(crate) fn joined<T>(thread: ScopedJoinHandle<'_, T>) -> T {
+pub(crate) fn join_thread<T>(thread: ScopedJoinHandle<'_, T>) -> T {
     thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
@@ -233,7 +237,7 @@ pub(crate) fn text(bytes: &[u8]) -> String {
 }
 
 /// The last `most` characters, with control characters replaced so that the text is safe to print.
-pub(crate) fn shown(bytes: &[u8], most: usize) -> String {
+pub(crate) fn printable(bytes: &[u8], most: usize) -> String {
     let all: Vec<char> = text(bytes).chars().map(|c| if c.is_control() { '?' } else { c }).collect();
     let cut = all.len().saturating_sub(most);
     (cut > 0).then_some(&'…').into_iter().chain(&all[cut..]).collect()

@@ -13,11 +13,11 @@ use crate::error::{At, Result};
 use crate::git::{bytes, cut, list, path, quoted, text};
 use crate::manifest::{DIRECTORY, LINK};
 use crate::store::{Entry, Store};
-use crate::survey::{Found, Listing, Why, digest};
+use crate::survey::{DiskEntry, LeftOutReason, Listing, digest};
 use crate::{Progress, Step};
 
 /// The name of the file, in the store's directory, that caches hashes.
-pub(crate) const MEMORY: &str = "hashes";
+pub(crate) const HASH_CACHE: &str = "hashes";
 
 /// Values that must not be stored.
 pub(crate) struct Secrets<'a>(Vec<&'a str>);
@@ -32,7 +32,7 @@ impl<'a> Secrets<'a> {
         self.0.is_empty()
     }
 
-    pub(crate) fn are_in(&self, content: &[u8]) -> bool {
+    pub(crate) fn occur_in(&self, content: &[u8]) -> bool {
         !self.is_empty() && {
             let content = String::from_utf8_lossy(content);
             self.0.iter().any(|secret| content.contains(secret))
@@ -40,7 +40,7 @@ impl<'a> Secrets<'a> {
     }
 
     /// Replaces each secret in `content` with `[secret]`.
-    pub(crate) fn blank(&self, content: &[u8]) -> Vec<u8> {
+    pub(crate) fn redact(&self, content: &[u8]) -> Vec<u8> {
         self.0.iter().fold(text(content), |content, secret| content.replace(secret, "[secret]")).into()
     }
 
@@ -51,7 +51,7 @@ impl<'a> Secrets<'a> {
         while let Ok(count @ 1..) = from.take(1 << 16).read_to_end(&mut window) {
             to.write_all(&window[window.len() - count..])?;
             copied += count as u64;
-            seen = seen || self.are_in(&window);
+            seen = seen || self.occur_in(&window);
             window.drain(..window.len().saturating_sub(overlap));
         }
         Ok((copied, seen))
@@ -72,16 +72,16 @@ pub(crate) struct Hasher<'a> {
 }
 
 /// The result of sending one file to `git fast-import`.
-enum Sent {
+enum ImportOutcome {
     Whole,
     Shrunk,
     Gone,
-    Refused(Why),
+    Refused(LeftOutReason),
 }
 
 impl<'a> Hasher<'a> {
     pub(crate) fn new(store: &'a Store, secrets: &'a Secrets<'a>, progress: Progress<'a>) -> Self {
-        let file = fs::read(store.dir.join(MEMORY)).unwrap_or_default();
+        let file = fs::read(store.dir.join(HASH_CACHE)).unwrap_or_default();
         let size = 8 + store.format.digits();
         let mut remembered = HashMap::with_capacity(file.len() / size);
         let records = file.chunks_exact(size).filter_map(<[u8]>::split_first_chunk);
@@ -92,8 +92,8 @@ impl<'a> Hasher<'a> {
     pub(crate) fn save(self) -> Result<()> {
         // The old cache is removed first, because ext4 flushes a file at once when it is renamed over another. Losing the cache
         // only costs time.
-        fs::remove_file(self.store.dir.join(MEMORY)).ok();
-        self.store.write(MEMORY, &self.next)
+        fs::remove_file(self.store.dir.join(HASH_CACHE)).ok();
+        self.store.write(HASH_CACHE, &self.next)
     }
 
     fn remember(&mut self, key: Option<u64>, id: &str) {
@@ -118,7 +118,7 @@ impl<'a> Hasher<'a> {
         for file in &mut listing.files {
             self.remember(file.stamp, &file.id);
             if file.size > limit && !self.is_stored(file) {
-                refused.push((Why::Large, file));
+                refused.push((LeftOutReason::Large, file));
             } else if file.id.is_empty() {
                 new.push(file);
             }
@@ -126,10 +126,10 @@ impl<'a> Hasher<'a> {
         let outcomes = self.import(&listing.root, &mut new, limit)?;
         for (file, sent) in new.into_iter().zip(outcomes) {
             match sent {
-                Sent::Whole => self.remember(file.stamp, &file.id),
-                Sent::Gone => file.id.clear(),
-                Sent::Shrunk => refused.push((Why::Unreadable, file)),
-                Sent::Refused(why) => refused.push((why, file)),
+                ImportOutcome::Whole => self.remember(file.stamp, &file.id),
+                ImportOutcome::Gone => file.id.clear(),
+                ImportOutcome::Shrunk => refused.push((LeftOutReason::Unreadable, file)),
+                ImportOutcome::Refused(why) => refused.push((why, file)),
             }
         }
         for (why, file) in refused {
@@ -140,12 +140,12 @@ impl<'a> Hasher<'a> {
         Ok(())
     }
 
-    fn is_stored(&self, file: &Found) -> bool {
+    fn is_stored(&self, file: &DiskEntry) -> bool {
         file.committed.as_ref().is_some_and(|(_, id)| *id == file.id) || self.lfs.contains(&file.id)
     }
 
     /// Hashes the files without storing them, since most still have their committed content.
-    fn compare(&self, root: &Path, files: &mut [&mut Found]) -> Result<()> {
+    fn compare(&self, root: &Path, files: &mut [&mut DiskEntry]) -> Result<()> {
         let (mut done, mut batch) = (0, files.len());
         while done < files.len() {
             let (start, end) = (done, files.len().min(done + batch));
@@ -173,7 +173,7 @@ impl<'a> Hasher<'a> {
 
     /// Stores the files. This process reads them instead of git, so that the bytes searched for secrets are exactly the bytes
     /// stored.
-    fn import(&self, root: &Path, files: &mut [&mut Found], limit: u64) -> Result<Vec<Sent>> {
+    fn import(&self, root: &Path, files: &mut [&mut DiskEntry], limit: u64) -> Result<Vec<ImportOutcome>> {
         if files.is_empty() {
             return Ok(Vec::new());
         }
@@ -182,12 +182,15 @@ impl<'a> Hasher<'a> {
         // Git sets zlib up anew for each blob; without this, glibc gives the memory back to the kernel each time.
         let git = self.store.git("fast-import --quiet --depth=0").env("MALLOC_TRIM_THRESHOLD_", "16777216");
         let git = git.env("MALLOC_MMAP_THRESHOLD_", "4194304").set("core.fsync", "none");
-        let outcomes = git.args([path(&option)]).talk(|input, _| {
+        let outcomes = git.args([path(&option)]).interact(|input, _| {
             let mut outcomes = Vec::new();
             for (file, mark) in files.iter().zip(1..) {
                 let mut tries = (0..3).map(|_| self.send(root, file, mark, limit, input));
-                outcomes
-                    .push(tries.find(|sent| !matches!(sent, Ok(Sent::Shrunk))).unwrap_or(Ok(Sent::Shrunk))?);
+                outcomes.push(
+                    tries
+                        .find(|sent| !matches!(sent, Ok(ImportOutcome::Shrunk)))
+                        .unwrap_or(Ok(ImportOutcome::Shrunk))?,
+                );
                 report(self.progress, "storing files", mark, files.len());
             }
             Ok(outcomes)
@@ -206,27 +209,27 @@ impl<'a> Hasher<'a> {
     fn send(
         &self,
         root: &Path,
-        file: &Found,
+        file: &DiskEntry,
         mark: usize,
         limit: u64,
         to: &mut dyn Write,
-    ) -> io::Result<Sent> {
+    ) -> io::Result<ImportOutcome> {
         let (size, content) = match open(root, file) {
-            Ok((size, _)) if size > limit => return Ok(Sent::Refused(Why::Large)),
+            Ok((size, _)) if size > limit => return Ok(ImportOutcome::Refused(LeftOutReason::Large)),
             Ok(opened) => opened,
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-                return Ok(Sent::Gone);
+                return Ok(ImportOutcome::Gone);
             }
-            Err(_) => return Ok(Sent::Refused(Why::Unreadable)),
+            Err(_) => return Ok(ImportOutcome::Refused(LeftOutReason::Unreadable)),
         };
         write!(to, "blob\nmark :{mark}\ndata {size}\n")?;
         let (copied, secret) = self.secrets.copy(&mut content.take(size), to)?;
         // Git expects `size` bytes and a newline, so a file that has shrunk is padded.
         io::copy(&mut io::repeat(b'\n').take(size - copied + 1), to)?;
         Ok(match (secret, copied < size) {
-            (true, _) => Sent::Refused(Why::Secret),
-            (_, true) => Sent::Shrunk,
-            _ => Sent::Whole,
+            (true, _) => ImportOutcome::Refused(LeftOutReason::Secret),
+            (_, true) => ImportOutcome::Shrunk,
+            _ => ImportOutcome::Whole,
         })
     }
 
@@ -234,7 +237,7 @@ impl<'a> Hasher<'a> {
     pub(crate) fn tree(&mut self, entries: &[Entry]) -> Result<String> {
         self.store
             .git("mktree -z --batch --missing")
-            .talk(|input, output| self.subtree(entries, 0, input, output))
+            .interact(|input, output| self.subtree(entries, 0, input, output))
     }
 
     fn subtree(
@@ -280,7 +283,7 @@ impl<'a> Hasher<'a> {
 
 /// Opens a file and returns its size and content; a symlink's content is its target. Follows no link and never blocks, since the
 /// file may have been replaced by a symlink or a pipe after it was listed.
-pub(crate) fn open(root: &Path, file: &Found) -> io::Result<(u64, Box<dyn Read>)> {
+pub(crate) fn open(root: &Path, file: &DiskEntry) -> io::Result<(u64, Box<dyn Read>)> {
     let full = root.join(path(&file.path));
     if file.kind == LINK {
         let target = bytes(&fs::read_link(full)?).to_vec();

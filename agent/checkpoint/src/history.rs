@@ -14,7 +14,7 @@ const NEEDS_MAX: usize = 15;
 
 /// A set of shared packs, and the commits and git-lfs objects that they are known to contain.
 #[derive(Default)]
-pub(crate) struct Held {
+pub(crate) struct SharedPacks {
     pub(crate) packs: Vec<Pack>,
     pub(crate) reaches: Vec<Reach>,
     pub(crate) lfs: BTreeSet<String>,
@@ -38,7 +38,7 @@ pub(crate) fn beyond(wanted: &Reach, known: &[String]) -> Option<Reach> {
     Some(rest).filter(|rest| !rest.tips.is_empty())
 }
 
-impl Held {
+impl SharedPacks {
     pub(crate) fn add(&mut self, history: &History) {
         for pack in history.needs.iter().chain([&history.pack]) {
             if !self.packs.contains(pack) {

@@ -69,16 +69,16 @@ impl Index {
         // Reading a sparse index can write trees; they must not land in the person's repository.
         let ours = store.sibling(repository.format)?;
         ours.borrow(&repository.objects())?;
-        let ask = |words| {
+        let query = |words| {
             repository
-                .ask(words)
+                .query(words)
                 .env("GIT_INDEX_FILE", &copy)
                 .env("GIT_OBJECT_DIRECTORY", ours.dir.join("objects"))
         };
         let against =
-            head.map_or_else(|| ask("hash-object -t tree --stdin").line(), |head| Ok(head.into()))?;
+            head.map_or_else(|| query("hash-object -t tree --stdin").line(), |head| Ok(head.into()))?;
         let diff = |intended: &str| {
-            ask("diff-index --cached --raw -z --no-renames --ignore-submodules=none")
+            query("diff-index --cached --raw -z --no-renames --ignore-submodules=none")
                 .args([intended, &against, "--"])
                 .run()
         };
@@ -86,7 +86,7 @@ impl Index {
         let changed = differences(&output);
         let mut index = Self::default();
         index.staged.extend(changed.keys().map(|path| (Raw(path.to_vec()), Vec::new())));
-        let listing = ask("ls-files -z --stage -v --resolve-undo").run()?;
+        let listing = query("ls-files -z --stage -v --resolve-undo").run()?;
         let mut tracked = Tracked::with_capacity(listing.len() / 64);
         for record in records(&listing) {
             let Some((path, version)) = record.get(2..).and_then(version) else { continue };

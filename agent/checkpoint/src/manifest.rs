@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::{Result, damaged};
 use crate::git::is_id;
 use crate::state::State;
-use crate::survey::Found;
+use crate::survey::DiskEntry;
 
 pub(crate) const VERSION: u32 = 1;
 
@@ -54,8 +54,8 @@ pub(crate) struct Manifest {
     pub(crate) version: u32,
     /// The repositories in the work tree, outer ones before nested ones.
     pub(crate) repositories: Vec<State>,
-    pub(crate) tree: Shape,
-    pub(crate) agent: Shape,
+    pub(crate) tree: TreeMetadata,
+    pub(crate) agent: TreeMetadata,
     /// Files that are ignored but included anyway: they must not enter any commit.
     pub(crate) carried: BTreeSet<Raw>,
     /// Files whose current content was left out. The checkpoint has their committed content, if there is any.
@@ -81,7 +81,7 @@ impl Manifest {
 
 /// The metadata that git's trees do not store.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Shape {
+pub(crate) struct TreeMetadata {
     /// The most common permissions of plain files, executables and directories. With fixed defaults, every path would be an
     /// exception under another umask.
     usual: [u32; 3],
@@ -93,14 +93,14 @@ pub(crate) struct Shape {
 
 pub(crate) const DIRECTORY: u32 = 0o040_000;
 pub(crate) const FILE: u32 = 0o100_644;
-pub(crate) const PROGRAM: u32 = 0o100_755;
+pub(crate) const EXECUTABLE: u32 = 0o100_755;
 pub(crate) const LINK: u32 = 0o120_000;
 pub(crate) const SUBMODULE: u32 = 0o160_000;
 
-impl Shape {
-    pub(crate) fn of(files: &[Found], directories: &[Found]) -> Self {
+impl TreeMetadata {
+    pub(crate) fn of(files: &[DiskEntry], directories: &[DiskEntry]) -> Self {
         let mut shape = Self { usual: [0o644, 0o755, 0o755], ..Self::default() };
-        for (usual, kind) in shape.usual.iter_mut().zip([FILE, PROGRAM, DIRECTORY]) {
+        for (usual, kind) in shape.usual.iter_mut().zip([FILE, EXECUTABLE, DIRECTORY]) {
             let all = || files.iter().chain(directories).filter(|found| found.kind == kind);
             let mut counts = HashMap::<u32, usize>::new();
             all().for_each(|found| *counts.entry(found.mode).or_default() += 1);
@@ -127,7 +127,7 @@ impl Shape {
     pub(crate) fn mode(&self, path: &[u8], kind: u32) -> u32 {
         let usual = match kind {
             DIRECTORY => self.usual[2],
-            PROGRAM => self.usual[1],
+            EXECUTABLE => self.usual[1],
             _ => self.usual[0],
         };
         self.unusual.get(path).unwrap_or(&usual) & 0o777

@@ -11,8 +11,8 @@ use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::time::Duration;
 
 use crate::error::{At, Result};
-use crate::git::{cut, is_id, joined, list, text};
-use crate::history::{Held, beyond, known};
+use crate::git::{cut, is_id, join_thread, list, text};
+use crate::history::{SharedPacks, beyond, known};
 use crate::state::State;
 use crate::store::{Format, Store};
 use crate::{Checkpoint, Pack, Reach};
@@ -23,13 +23,13 @@ const OWN_MAX: usize = 32;
 const ANCHORS_MAX: usize = 16;
 
 /// The checkpoint that a new one builds on.
-pub(crate) struct Ground {
+pub(crate) struct BaseCheckpoint {
     pub(crate) commit: String,
     pub(crate) packs: Vec<Pack>,
     pub(crate) states: Vec<State>,
 }
 
-impl Ground {
+impl BaseCheckpoint {
     /// Builds on `base` or, if that has too many packs, on the last checkpoint that built on no other. `None` if the chosen
     /// checkpoint is not on this machine.
     pub(crate) fn of(store: &Store, base: &Checkpoint) -> Option<Self> {
@@ -73,7 +73,7 @@ pub(crate) fn write(store: &Store, listing: &Path, shared: bool) -> Result<Pack>
         while ended.recv_timeout(Duration::from_millis(100)) == Err(RecvTimeoutError::Timeout) {
             opened.sync_data().at(&file)?;
         }
-        joined(packing).and_then(|_| opened.sync_data().at(&file))
+        join_thread(packing).and_then(|_| opened.sync_data().at(&file))
     })?;
     let (name, bytes) = identify(&file, store.format).at(&file)?;
     let target = location(store.dir.parent().unwrap_or(&store.dir), &name);
@@ -81,27 +81,33 @@ pub(crate) fn write(store: &Store, listing: &Path, shared: bool) -> Result<Pack>
     Ok(Pack { name, bytes, shared, copy: 0 })
 }
 
-/// Writes the session's own pack: the objects of `commit` and `states` that are neither in `ground` nor in the shared packs.
+/// Writes the session's own pack: the objects of `commit` and `states` that are neither in `base_checkpoint` nor in the shared packs.
 pub(crate) fn own(
     store: &Store,
     commit: &str,
     states: &[State],
-    ground: Option<&Ground>,
-    held: &Held,
+    base_checkpoint: Option<&BaseCheckpoint>,
+    held: &SharedPacks,
 ) -> Result<Pack> {
-    let before: Vec<_> = ground.iter().map(|ground| format!("{}^{{tree}}", ground.commit)).collect();
+    let before: Vec<_> = base_checkpoint
+        .iter()
+        .map(|base_checkpoint| format!("{}^{{tree}}", base_checkpoint.commit))
+        .collect();
     // Stored trees in which git looks for an older version of each file, as the base of a delta.
     let mut similar = before.clone();
-    similar.extend(ground.map(|ground| format!("{}:tree", ground.commit)));
+    similar.extend(base_checkpoint.map(|base_checkpoint| format!("{}:tree", base_checkpoint.commit)));
     let mut elsewhere: Vec<_> = before.iter().chain(&held.lfs).cloned().collect();
     let (mut edges, mut objects) = (Vec::new(), Vec::new());
     for state in states {
-        let earlier = ground.iter().flat_map(|ground| &ground.states).map(|state| &state.reach);
+        let earlier = base_checkpoint
+            .iter()
+            .flat_map(|base_checkpoint| &base_checkpoint.states)
+            .map(|state| &state.reach);
         let mut known = known(earlier.chain(&held.reaches), &state.reach);
         // A partial clone may have fetched a file of an old commit only after that was stored.
         if let Some(head) = state.head.as_ref().filter(|_| !state.reach.partial) {
             elsewhere.push(format!("{head}^{{tree}}"));
-            similar.extend((ground.is_none() && known.contains(head)).then(|| head.clone()));
+            similar.extend((base_checkpoint.is_none() && known.contains(head)).then(|| head.clone()));
         }
         let Some(rest) = beyond(&state.reach, &known) else { continue };
         known.extend(before.iter().cloned());
@@ -140,14 +146,14 @@ fn lines(output: &[u8]) -> impl Iterator<Item = &[u8]> {
 pub(crate) fn anchors(
     store: &Store,
     states: &[State],
-    ground: Option<&Ground>,
-    held: &Held,
+    base_checkpoint: Option<&BaseCheckpoint>,
+    held: &SharedPacks,
     earlier: &[String],
 ) -> Option<Vec<String>> {
     let mut anchors: BTreeSet<String> = earlier.iter().cloned().collect();
     for state in states {
         let same = |old: &State| old.head == state.head && old.reach == state.reach;
-        if ground.is_some_and(|ground| ground.states.iter().any(same)) {
+        if base_checkpoint.is_some_and(|base_checkpoint| base_checkpoint.states.iter().any(same)) {
             continue;
         }
         let known = known(&held.reaches, &state.reach);

@@ -9,18 +9,18 @@ use std::path::{Path, PathBuf};
 
 use crate::Progress;
 use crate::error::{At, Error, Result, damaged};
-use crate::git::{path, shown, text};
+use crate::git::{path, printable, text};
 use crate::hash::report;
-use crate::manifest::{DIRECTORY, LINK, Shape};
+use crate::manifest::{DIRECTORY, LINK, TreeMetadata};
 use crate::store::{Entry, Store};
 
 pub(crate) fn is_allowed(name: &[u8]) -> bool {
     // Some file systems ignore these characters.
-    let unseen = |c| matches!(c, '\u{200c}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{206a}'..='\u{206f}' | '\u{feff}');
+    let is_invisible = |c| matches!(c, '\u{200c}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{206a}'..='\u{206f}' | '\u{feff}');
     name.split(|byte| *byte == b'/').all(|part| {
         !matches!(part, b"" | b"." | b"..")
             && !part.eq_ignore_ascii_case(b".git")
-            && (part.is_ascii() || !text(part).replace(unseen, "").eq_ignore_ascii_case(".git"))
+            && (part.is_ascii() || !text(part).replace(is_invisible, "").eq_ignore_ascii_case(".git"))
     })
 }
 
@@ -33,12 +33,12 @@ pub(crate) fn check(name: &[u8]) -> Result<()> {
     if is_allowed(name) {
         Ok(())
     } else {
-        Err(damaged(format!("it has the forbidden path {}", shown(name, 80))))
+        Err(damaged(format!("it has the forbidden path {}", printable(name, 80))))
     }
 }
 
 /// Creates files and directories below `root`.
-pub(crate) struct Place {
+pub(crate) struct TreeWriter {
     root: PathBuf,
     /// Known to be real directories. No file or link can replace a directory, so they stay directories.
     directories: BTreeSet<Vec<u8>>,
@@ -47,7 +47,7 @@ pub(crate) struct Place {
     replaces: bool,
 }
 
-impl Place {
+impl TreeWriter {
     /// For a directory that no other process sees yet.
     pub(crate) fn fresh(root: &Path) -> Self {
         Self { root: root.into(), directories: BTreeSet::new(), made: Vec::new(), replaces: false }
@@ -119,7 +119,7 @@ impl Place {
         &mut self,
         store: &Store,
         entries: &[Entry],
-        shape: &Shape,
+        shape: &TreeMetadata,
         progress: Progress<'_>,
     ) -> Result<()> {
         let mut done = 0;
@@ -132,7 +132,7 @@ impl Place {
     }
 
     /// Gives the new directories their permissions. This comes last, since the permissions may forbid writing.
-    pub(crate) fn finish(self, shape: &Shape) -> Result<()> {
+    pub(crate) fn finish(self, shape: &TreeMetadata) -> Result<()> {
         self.made.iter().rev().try_for_each(|name| {
             let full = self.root.join(path(name));
             fs::set_permissions(&full, Permissions::from_mode(shape.mode(name, DIRECTORY))).at(&full)

@@ -7,9 +7,9 @@ use std::io::Write;
 use std::path::Path;
 
 use crate::error::{At, Error, Result};
-use crate::git::{Git, list, path, records, shown, text};
-use crate::manifest::{Manifest, SUBMODULE, Shape};
-use crate::place::{Place, check, parents};
+use crate::git::{Git, list, path, printable, records, text};
+use crate::manifest::{Manifest, SUBMODULE, TreeMetadata};
+use crate::place::{TreeWriter, check, parents};
 use crate::repository::Repository;
 use crate::restore::{copy_lfs, objects_of};
 use crate::state::State;
@@ -54,8 +54,9 @@ impl Vault {
         });
         let pull = Pull { store, manifest, checkpoint, files, branch, message, progress };
         let unsaved = checkpoint.left_out.iter().take(checkpoint.unsaved as usize);
-        let mut notes =
-            unsaved.map(|what| format!("Not in the checkpoint: {}.", shown(what.as_bytes(), 120))).collect();
+        let mut notes = unsaved
+            .map(|what| format!("Not in the checkpoint: {}.", printable(what.as_bytes(), 120)))
+            .collect();
         let commit = pull.commit(&local, b"", &mut notes)?;
         pull.set_branch(&local, &commit)?;
         Ok(Pulled { branch: branch.into(), commit, notes })
@@ -89,8 +90,11 @@ impl Pull<'_> {
             // The session ran in a subdirectory, so it has not applied the ignore rules of the directories above.
             let added =
                 new.keys().filter(|name| !old.contains_key(*name)).map(|name| [b"./", &name[..]].concat());
-            let ignored =
-                local.ask("check-ignore --no-index -z --stdin").personal().accept(1).feed(&list(added, 0))?;
+            let ignored = local
+                .query("check-ignore --no-index -z --stdin")
+                .with_user_config()
+                .accept(1)
+                .feed(&list(added, 0))?;
             records(&ignored).filter_map(|name| name.get(2..)).for_each(|name| drop(new.remove(name)));
         }
         let links = submodules(&old, state);
@@ -131,7 +135,7 @@ impl Pull<'_> {
         }
         let (store, objects) = (objects_of(&self.store, self.checkpoint, number, state)?, local.objects());
         store.borrow(&objects)?;
-        let known = local.ask("for-each-ref --format=%(objectname)").line()?;
+        let known = local.query("for-each-ref --format=%(objectname)").line()?;
         let known: Vec<_> = known.lines().map(str::to_owned).collect();
         let had = store.existing(&state.reach.shallow, Some(&objects))?;
         let mut shallow = local.shallow();
@@ -163,7 +167,7 @@ impl Pull<'_> {
         let dir = local.top.join(path(&link.path));
         let inside = dir.canonicalize().is_ok_and(|real| real == dir);
         let Some(inner) = inside.then(|| Repository::at(&dir)).transpose()?.flatten() else {
-            let name = shown(prefix, 80);
+            let name = printable(prefix, 80);
             notes.push(format!("The submodule {name} is not checked out here; to get work in it, check it out and pull again."));
             return Ok(state.head.as_ref().unwrap_or(&link.id).clone());
         };
@@ -187,11 +191,13 @@ impl Pull<'_> {
         let scratch = tempfile::tempdir_in(&self.store.scratch).at(&self.store.scratch)?;
         let dir = scratch.path().join("tree");
         fs::create_dir(&dir).at(&dir)?;
-        Place::fresh(&dir).fill(&self.store, files, &Shape::plain(), self.progress)?;
-        let theirs = config::read(local.ask("config").personal())?;
+        TreeWriter::fresh(&dir).fill(&self.store, files, &TreeMetadata::plain(), self.progress)?;
+        let theirs = config::read(local.query("config").with_user_config())?;
         let git = |words| {
-            let git =
-                local.git_in(&dir, words).personal().env("GIT_INDEX_FILE", scratch.path().join("index"));
+            let git = local
+                .git_in(&dir, words)
+                .with_user_config()
+                .env("GIT_INDEX_FILE", scratch.path().join("index"));
             // Every call needs the filters: any command that writes the index may run them on files modified in the same second.
             with_filters(git, local, &theirs, lfs)
                 .set("core.sparseCheckout", "false")
@@ -220,10 +226,10 @@ impl Pull<'_> {
         {
             return Ok(last);
         }
-        let mut git = local.git("commit-tree --no-gpg-sign").personal();
+        let mut git = local.git("commit-tree --no-gpg-sign").with_user_config();
         if ["var GIT_AUTHOR_IDENT", "var GIT_COMMITTER_IDENT"]
             .iter()
-            .any(|words| local.ask(words).personal().run().is_err())
+            .any(|words| local.query(words).with_user_config().run().is_err())
         {
             git = git.set("user.name", "Stratavore").set("user.email", "stratavore@localhost");
         }
@@ -238,7 +244,7 @@ impl Pull<'_> {
             None => format!("create {name} {commit}\n"),
             Some(now) if now == commit => return Ok(()),
             Some(now) => {
-                let trees = local.ask("worktree list --porcelain -z").run()?;
+                let trees = local.query("worktree list --porcelain -z").run()?;
                 if records(&trees).any(|line| line.strip_prefix(b"branch ") == Some(name.as_bytes())) {
                     return refused("it is checked out, and pulling changes no files");
                 }
@@ -249,7 +255,7 @@ impl Pull<'_> {
                 format!("update {name} {commit} {now}\n")
             }
         };
-        let git = local.git("update-ref --stdin -m").args(["stratavore pull"]).personal();
+        let git = local.git("update-ref --stdin -m").args(["stratavore pull"]).with_user_config();
         git.feed(format!("{order}update {mark} {commit}\n").as_bytes()).map(drop)
     }
 }

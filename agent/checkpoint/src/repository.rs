@@ -19,7 +19,7 @@ pub(crate) struct Repository {
 }
 
 /// Reads a regular file and nothing else: a symlink could lead to a secret, and reading a pipe could block forever.
-pub(crate) fn read_plain(file: &Path) -> Option<Vec<u8>> {
+pub(crate) fn read_regular_file(file: &Path) -> Option<Vec<u8>> {
     file.symlink_metadata().ok().filter(|found| found.is_file()).and_then(|_| std::fs::read(file).ok())
 }
 
@@ -27,7 +27,7 @@ impl Repository {
     /// The repository whose work tree is `top`, if there is one.
     pub(crate) fn at(top: &Path) -> Result<Option<Self>> {
         let dot = top.join(".git");
-        let pointer = read_plain(&dot).unwrap_or_default();
+        let pointer = read_regular_file(&dot).unwrap_or_default();
         let target = pointer.strip_prefix(b"gitdir: ").map(|target| top.join(path(target.trim_ascii_end())));
         Self::open(top, &target.unwrap_or(dot))
     }
@@ -43,7 +43,7 @@ impl Repository {
     }
 
     fn open(top: &Path, git_dir: &Path) -> Result<Option<Self>> {
-        let common = read_plain(&git_dir.join("commondir")).unwrap_or_default();
+        let common = read_regular_file(&git_dir.join("commondir")).unwrap_or_default();
         let common = git_dir.join(path(common.trim_ascii_end()));
         if !(git_dir.join("HEAD").is_file()
             && common.join("objects").is_dir()
@@ -58,10 +58,10 @@ impl Repository {
             config: Config::new(),
             format: Format::Sha1,
         };
-        if found.ask("rev-parse --show-object-format").line()? == "sha256" {
+        if found.query("rev-parse --show-object-format").line()? == "sha256" {
             found.format = Format::Sha256;
         }
-        found.config = config::read(found.ask("config"))?;
+        found.config = config::read(found.query("config"))?;
         Ok(Some(found))
     }
 
@@ -75,18 +75,18 @@ impl Repository {
     }
 
     /// A read-only git command, with a short timeout.
-    pub(crate) fn ask(&self, words: &str) -> Git {
-        self.git(words).brief()
+    pub(crate) fn query(&self, words: &str) -> Git {
+        self.git(words).with_short_timeout()
     }
 
     pub(crate) fn resolve(&self, name: &str) -> Result<Option<String>> {
-        self.ask("rev-parse -q --verify").args([name]).answer()
+        self.query("rev-parse -q --verify").args([name]).answer()
     }
 
     /// The full name of a branch, if git allows it.
     pub(crate) fn branch_ref(&self, branch: &str) -> Result<String> {
         let full = format!("refs/heads/{branch}");
-        let normal = self.ask("check-ref-format --normalize").args([&full]).answer()?;
+        let normal = self.query("check-ref-format --normalize").args([&full]).answer()?;
         normal
             .filter(|normal| *normal == full && !branch.starts_with('-') && branch != "HEAD")
             .ok_or_else(|| Error::Branch { branch: branch.into(), why: "git does not allow this name" })
@@ -106,7 +106,7 @@ impl Repository {
     }
 
     pub(crate) fn shallow(&self) -> Vec<String> {
-        let file = text(&read_plain(&self.common_dir.join("shallow")).unwrap_or_default());
+        let file = text(&read_regular_file(&self.common_dir.join("shallow")).unwrap_or_default());
         let mut commits: Vec<_> = file.lines().map(str::to_owned).collect();
         commits.sort();
         commits
@@ -114,6 +114,6 @@ impl Repository {
 
     /// The path from the top to `dir`: empty, or with a trailing slash.
     pub(crate) fn prefix(&self, dir: &Path) -> Vec<u8> {
-        dir.strip_prefix(&self.top).map(|way| bytes(&way.join("")).to_vec()).unwrap_or_default()
+        dir.strip_prefix(&self.top).map(|relative| bytes(&relative.join("")).to_vec()).unwrap_or_default()
     }
 }

@@ -10,8 +10,8 @@ use std::path::Path;
 
 use crate::error::{At, Result};
 use crate::git::{is_id, path, text};
-use crate::manifest::{DIRECTORY, LINK, Shape};
-use crate::place::{Place, atomically, check, parents};
+use crate::manifest::{DIRECTORY, LINK, TreeMetadata};
+use crate::place::{TreeWriter, atomically, check, parents};
 use crate::repository::Repository;
 use crate::state::State;
 use crate::store::{Entry, Store};
@@ -25,7 +25,7 @@ impl Vault {
         let _lock = self.lock()?;
         atomically(tree, |dir| {
             let (store, manifest) = self.load(checkpoint, Need::Everything)?;
-            let mut place = Place::fresh(dir);
+            let mut place = TreeWriter::fresh(dir);
             place.fill(&store, &store.folder(&checkpoint.commit, "tree")?, &manifest.tree, progress)?;
             for (number, state) in manifest.repositories.iter().enumerate() {
                 let repository =
@@ -48,7 +48,7 @@ impl Vault {
     pub fn restore_agent_files(&self, checkpoint: &Checkpoint, agent_dir: &Path) -> Result<()> {
         let _lock = self.lock()?;
         let (store, manifest) = self.load(checkpoint, Need::Files)?;
-        let mut place = Place::live(agent_dir)?;
+        let mut place = TreeWriter::live(agent_dir)?;
         place.fill(&store, &store.folder(&checkpoint.commit, "agent")?, &manifest.agent, &|_| ())?;
         place.finish(&manifest.agent)
     }
@@ -64,35 +64,36 @@ impl Vault {
         let files = have.iter().chain(&want).map(|entry| &entry.path);
         files.chain(&had_dirs).chain(&want_dirs).try_for_each(|name| check(name))?;
         let on_disk = |name: &[u8]| tree.join(path(name)).symlink_metadata().ok();
-        let is_way = |name: &[u8]| on_disk(name).is_none_or(|found| found.is_dir());
-        let is_ours = |name: &[u8]| {
+        let is_dir_or_absent = |name: &[u8]| on_disk(name).is_none_or(|found| found.is_dir());
+        let may_change = |name: &[u8]| {
             let withheld = |name: &[u8]| now.withheld.contains(name) || then.withheld.contains(name);
-            !parents(name).chain([name]).any(withheld) && parents(name).all(is_way)
+            !parents(name).chain([name]).any(withheld) && parents(name).all(is_dir_or_absent)
         };
         let mut surplus: HashMap<_, _> = have.iter().map(|entry| (&entry.path, entry)).collect();
         let pairs: Vec<_> = want.iter().map(|entry| (entry, surplus.remove(&entry.path))).collect();
-        for full in surplus.keys().filter(|name| is_ours(name)).map(|name| tree.join(path(name))) {
+        for full in surplus.keys().filter(|name| may_change(name)).map(|name| tree.join(path(name))) {
             match fs::remove_file(&full) {
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 other => other.at(&full)?,
             }
         }
-        for name in had_dirs.iter().rev().filter(|name| !want_dirs.contains(*name) && is_ours(name)) {
+        for name in had_dirs.iter().rev().filter(|name| !want_dirs.contains(*name) && may_change(name)) {
             // This fails, as it should, if the directory still contains ignored files or a repository.
             fs::remove_dir(tree.join(path(name))).ok();
         }
         let same_mode = |name: &[u8], kind| now.tree.mode(name, kind) == then.tree.mode(name, kind);
-        let due = pairs.into_iter().filter(|(entry, before)| match before {
+        let to_write = pairs.into_iter().filter(|(entry, before)| match before {
             Some(before) => before != entry || !same_mode(&entry.path, entry.kind),
             None => on_disk(&entry.path).is_none(),
         });
-        let due: Vec<_> = due.map(|pair| pair.0).filter(|entry| is_ours(&entry.path)).cloned().collect();
+        let to_write: Vec<_> =
+            to_write.map(|pair| pair.0).filter(|entry| may_change(&entry.path)).cloned().collect();
         let changed: Vec<_> =
             had_dirs.intersection(&want_dirs).filter(|name| !same_mode(name, DIRECTORY)).collect();
-        then.tree.empty.retain(|name| is_ours(&name.0) && is_way(&name.0));
-        let mut place = Place::live(tree)?;
-        place.fill(&store, &due, &then.tree, &|_| ())?;
-        for name in changed.into_iter().rev().filter(|name| is_ours(name) && is_way(name)) {
+        then.tree.empty.retain(|name| may_change(&name.0) && is_dir_or_absent(&name.0));
+        let mut place = TreeWriter::live(tree)?;
+        place.fill(&store, &to_write, &then.tree, &|_| ())?;
+        for name in changed.into_iter().rev().filter(|name| may_change(name) && is_dir_or_absent(name)) {
             let full = tree.join(path(name));
             fs::set_permissions(&full, Permissions::from_mode(then.tree.mode(name, DIRECTORY))).at(&full)?;
         }
@@ -100,7 +101,7 @@ impl Vault {
     }
 }
 
-fn directories(files: &[Entry], shape: &Shape) -> BTreeSet<Vec<u8>> {
+fn directories(files: &[Entry], shape: &TreeMetadata) -> BTreeSet<Vec<u8>> {
     let above = files.iter().flat_map(|entry| parents(&entry.path));
     above.chain(shape.empty.iter().map(AsRef::as_ref)).map(<[u8]>::to_vec).collect()
 }
@@ -143,5 +144,5 @@ pub(crate) fn copy_lfs(
     let mut objects = store.folder(&checkpoint.commit, &format!("lfs/{number}"))?;
     objects
         .retain(|object| is_lfs_object(&object.path, object.kind) && !dir.join(path(&object.path)).exists());
-    Place::live(&dir)?.fill(store, &objects, &Shape::plain(), &|_| ())
+    TreeWriter::live(&dir)?.fill(store, &objects, &TreeMetadata::plain(), &|_| ())
 }

@@ -13,8 +13,8 @@ use crate::error::{At, Result, damaged};
 use crate::git::{Git, cut, is_id, list, text};
 use crate::index::{Index, Tracked};
 use crate::manifest::{FILE, Raw};
-use crate::place::Place;
-use crate::repository::{Repository, read_plain};
+use crate::place::TreeWriter;
+use crate::repository::{Repository, read_regular_file};
 use crate::store::{Format, Store};
 use crate::survey::Listing;
 
@@ -68,7 +68,7 @@ impl State {
                 partial: repository.is_partial(),
             },
         };
-        let refs = repository.ask("for-each-ref --format=%(objectname):%(refname):%(symref)").run()?;
+        let refs = repository.query("for-each-ref --format=%(objectname):%(refname):%(symref)").run()?;
         for (id, rest) in refs.split(|byte| *byte == b'\n').filter_map(|line| cut(line, b':')) {
             match cut(rest, b':').filter(|_| !rest.starts_with(crate::pull::PULLED.as_bytes())) {
                 Some((name, b"")) => drop(state.refs.insert(Raw(name.into()), text(id))),
@@ -76,12 +76,14 @@ impl State {
                 None => {}
             }
         }
-        if let Some(branch) = repository.ask("symbolic-ref -q HEAD").accept(1).run()?.strip_suffix(b"\n") {
+        if let Some(branch) = repository.query("symbolic-ref -q HEAD").accept(1).run()?.strip_suffix(b"\n") {
             state.set_branch(branch);
         }
         for (dir, names) in [(&repository.git_dir, OWN), (&repository.common_dir, SHARED)] {
             for file in Listing::of(dir, names.split(' ').map(Path::new)).files {
-                let Some(mut content) = read_plain(&dir.join(crate::git::path(&file.path))) else { continue };
+                let Some(mut content) = read_regular_file(&dir.join(crate::git::path(&file.path))) else {
+                    continue;
+                };
                 if file.path.starts_with(b"logs/") {
                     // Reflogs quote command lines such as `git pull URL`, which may contain a login.
                     content = config::without_logins(&content);
@@ -111,7 +113,7 @@ impl State {
         if self.refs.contains_key(STASH) {
             let format = "--format=%H %H %gn <%ge> %ct +0000%x09%gs";
             let log =
-                repository.ask("log -g --no-show-signature").args([format, "refs/stash", "--"]).line()?;
+                repository.query("log -g --no-show-signature").args([format, "refs/stash", "--"]).line()?;
             self.files.insert(Raw(STASH_LOG.into()), Raw(list(log.lines().rev(), b'\n')));
         }
         Ok(())
@@ -147,7 +149,7 @@ impl State {
     pub(crate) fn create(&self, top: &Path, settings: &Config) -> Result<Repository> {
         let dir = top.join(".git");
         fs::create_dir(&dir).at(&dir)?;
-        let mut place = Place::fresh(&dir);
+        let mut place = TreeWriter::fresh(&dir);
         for name in ["objects/pack", "objects/info", "refs/heads", "refs/tags", "hooks", "info"] {
             place.directory(name.as_bytes())?;
         }

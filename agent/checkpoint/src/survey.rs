@@ -13,9 +13,9 @@ use std::path::{Component, Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::error::{At, Error, Result};
-use crate::git::{Git, bytes, joined, list, path, records};
+use crate::git::{Git, bytes, join_thread, list, path, records};
 use crate::index::{Index, Tracked};
-use crate::manifest::{DIRECTORY, FILE, LINK, PROGRAM, Raw, SUBMODULE, Within};
+use crate::manifest::{DIRECTORY, EXECUTABLE, FILE, LINK, Raw, SUBMODULE, Within};
 use crate::place::{is_allowed, parents};
 use crate::repository::Repository;
 use crate::settings::{self, Settings};
@@ -29,7 +29,7 @@ const DIRECTORIES_EACH_MIN: usize = 64;
 
 /// Why something is left out; the most surprising first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Why {
+pub(crate) enum LeftOutReason {
     Secret,
     Large,
     Unreadable,
@@ -41,7 +41,7 @@ pub(crate) enum Why {
     Ignored,
 }
 
-impl Why {
+impl LeftOutReason {
     pub(crate) fn words(self) -> &'static str {
         match self {
             Self::Secret => "holds a secret",
@@ -58,7 +58,7 @@ impl Why {
 }
 
 /// A file, link or directory on the disk.
-pub(crate) struct Found {
+pub(crate) struct DiskEntry {
     pub(crate) path: Vec<u8>,
     /// The git file mode, which gives the type.
     pub(crate) kind: u32,
@@ -84,9 +84,9 @@ pub(crate) fn digest(value: impl Hash) -> u64 {
 pub(crate) struct Listing {
     pub(crate) root: PathBuf,
     /// Sorted by path.
-    pub(crate) files: Vec<Found>,
-    pub(crate) directories: Vec<Found>,
-    pub(crate) left_out: BTreeSet<(Why, Vec<u8>)>,
+    pub(crate) files: Vec<DiskEntry>,
+    pub(crate) directories: Vec<DiskEntry>,
+    pub(crate) left_out: BTreeSet<(LeftOutReason, Vec<u8>)>,
     began_ms: i64,
     /// Directories that were read before the walk reached them, by path. Each value has all the directory's children in `files`.
     ahead: HashMap<Vec<u8>, Self>,
@@ -118,7 +118,7 @@ impl Listing {
         }
         while let Some(found) = open.pop() {
             if !is_allowed(&found.path) {
-                listing.left_out.insert((Why::Name, found.path));
+                listing.left_out.insert((LeftOutReason::Name, found.path));
             } else if found.kind == DIRECTORY {
                 open.extend(listing.children(&found.prefix()));
                 listing.directories.push(found);
@@ -147,11 +147,11 @@ impl Listing {
             let parts = prefixes.chunks(prefixes.len().div_ceil(READERS).max(DIRECTORIES_EACH_MIN));
             let threads: Vec<_> =
                 parts.map(|part| scope.spawn(move || part.iter().map(one).collect::<Vec<_>>())).collect();
-            self.ahead.extend(threads.into_iter().flat_map(joined));
+            self.ahead.extend(threads.into_iter().flat_map(join_thread));
         });
     }
 
-    fn children(&mut self, prefix: &[u8]) -> Vec<Found> {
+    fn children(&mut self, prefix: &[u8]) -> Vec<DiskEntry> {
         if let Some(read) = self.ahead.remove(prefix) {
             self.left_out.extend(read.left_out);
             return read.files;
@@ -169,26 +169,27 @@ impl Listing {
             Ok(())
         });
         if result.is_err_and(|error| error.kind() != ErrorKind::NotFound) {
-            self.left_out.insert((Why::Unreadable, prefix.into()));
+            self.left_out.insert((LeftOutReason::Unreadable, prefix.into()));
         }
         children
     }
 
-    fn describe(&mut self, path: Vec<u8>, it: &Metadata) -> Option<Found> {
+    fn describe(&mut self, path: Vec<u8>, it: &Metadata) -> Option<DiskEntry> {
         let kind = match it.mode() & 0o170_000 {
             0o100_000 if it.mode() & 0o100 == 0 => FILE,
-            0o100_000 => PROGRAM,
+            0o100_000 => EXECUTABLE,
             kind @ (DIRECTORY | LINK) => kind,
             _ => {
-                self.left_out.insert((Why::Special, path));
+                self.left_out.insert((LeftOutReason::Special, path));
                 return None;
             }
         };
         let tick_ms = if it.ctime_nsec() == 0 { 2100 } else { 50 };
-        let settled = it.ctime().saturating_mul(1000) < self.began_ms - tick_ms - it.ctime_nsec() / 1_000_000;
+        let is_old_enough =
+            it.ctime().saturating_mul(1000) < self.began_ms - tick_ms - it.ctime_nsec() / 1_000_000;
         let times = [it.ctime(), it.ctime_nsec(), it.mtime(), it.mtime_nsec()];
-        let stamp = settled.then(|| digest((&path, times, [it.ino(), it.len()])));
-        Some(Found {
+        let stamp = is_old_enough.then(|| digest((&path, times, [it.ino(), it.len()])));
+        Some(DiskEntry {
             path,
             kind,
             mode: it.mode() & 0o777,
@@ -200,7 +201,7 @@ impl Listing {
     }
 }
 
-impl Found {
+impl DiskEntry {
     fn prefix(&self) -> Vec<u8> {
         [&self.path[..], if self.kind == DIRECTORY { b"/" } else { b"" }].concat()
     }
@@ -224,12 +225,12 @@ struct Region<'a> {
 }
 
 impl Region<'_> {
-    fn ask(&self, words: &str) -> Git {
+    fn query(&self, words: &str) -> Git {
         let (git_dir, top) =
             self.repository.as_ref().map_or((&self.store.dir, &self.dir), |it| (&it.git_dir, &it.top));
         // These queries do not need the index, so git is pointed at one that does not exist.
         let git = Git::new(&self.dir, words).env("GIT_INDEX_FILE", self.store.scratch.join("no-index"));
-        git.personal().brief().env("GIT_DIR", git_dir).env("GIT_WORK_TREE", top)
+        git.with_user_config().with_short_timeout().env("GIT_DIR", git_dir).env("GIT_WORK_TREE", top)
     }
 
     fn ignored<'a>(&self, names: impl Iterator<Item = &'a [u8]>) -> Result<HashSet<Vec<u8>>> {
@@ -238,7 +239,7 @@ impl Region<'_> {
         if input.is_empty() {
             return Ok(HashSet::new());
         }
-        let output = self.ask("check-ignore --no-index -z --stdin").accept(1).feed(&input)?;
+        let output = self.query("check-ignore --no-index -z --stdin").accept(1).feed(&input)?;
         Ok(records(&output).filter_map(|name| name.get(2..)).map(<[u8]>::to_vec).collect())
     }
 
@@ -254,7 +255,7 @@ impl Region<'_> {
         let output = if patterns.is_empty() {
             Vec::new()
         } else {
-            self.ask("ls-files -zo --").args(patterns).run()?
+            self.query("ls-files -zo --").args(patterns).run()?
         };
         Ok(records(&output).flat_map(|name| parents(name).chain([name])).map(<[u8]>::to_vec).collect())
     }
@@ -272,7 +273,7 @@ impl Survey {
         fs::read_dir(tree).at(tree)?;
         let mut listing = Listing::new(tree);
         let carry = Settings::read(tree).map(|settings| settings.carry).unwrap_or_else(|_| {
-            listing.left_out.insert((Why::Settings, settings::NAME.into()));
+            listing.left_out.insert((LeftOutReason::Settings, settings::NAME.into()));
             Vec::new()
         });
         let mut survey =
@@ -293,7 +294,7 @@ impl Survey {
                     region.repository = whole.repository;
                 }
                 if !ours.is_empty() {
-                    survey.listing.left_out.insert((Why::Above, b".git".into()));
+                    survey.listing.left_out.insert((LeftOutReason::Above, b".git".into()));
                     survey.within = Some(Within { prefix: Raw(prefix), head });
                     tracked = ours;
                 }
@@ -319,15 +320,19 @@ impl Survey {
         let skip = region.prefix.len();
         if tracked.is_empty() {
             // One listing is quicker than asking git about each file.
-            let all = region.ask("ls-files -zo --exclude-standard").run()?;
+            let all = region.query("ls-files -zo --exclude-standard").run()?;
             tracked.extend(records(&all).map(|name| (name.to_vec(), None)));
         }
-        let mut ways = HashSet::new();
+        let mut tracked_dirs = HashSet::new();
         for name in tracked.keys() {
-            parents(name).all(|parent| !ways.contains(parent) && ways.insert(parent.to_vec()));
+            parents(name)
+                .all(|parent| !tracked_dirs.contains(parent) && tracked_dirs.insert(parent.to_vec()));
         }
         self.listing.read_ahead(
-            &ways.iter().map(|way| [&region.prefix, &way[..], b"/"].concat()).collect::<Vec<_>>(),
+            &tracked_dirs
+                .iter()
+                .map(|tracked_dir| [&region.prefix, &tracked_dir[..], b"/"].concat())
+                .collect::<Vec<_>>(),
         );
         let carried = region.carried(&self.carry)?;
         let mut open = self.listing.children(&region.prefix);
@@ -335,7 +340,7 @@ impl Survey {
             open.retain(|found| &found.path[skip..] != b".git");
         }
         while !open.is_empty() {
-            let mut doubtful = Vec::new();
+            let mut untracked = Vec::new();
             while let Some(mut found) = open.pop() {
                 let name = &found.path[skip..];
                 match tracked.remove(name) {
@@ -345,17 +350,17 @@ impl Survey {
                             committed.filter(|(kind, id)| *kind != SUBMODULE && id.len() == digits);
                         self.accept(found, &mut open, region.store)?;
                     }
-                    None if found.kind == DIRECTORY && ways.contains(name) => {
+                    None if found.kind == DIRECTORY && tracked_dirs.contains(name) => {
                         self.accept(found, &mut open, region.store)?
                     }
-                    None => doubtful.push(found),
+                    None => untracked.push(found),
                 }
             }
-            let ignored = region.ignored(doubtful.iter().map(|found| &found.path[skip..]))?;
-            for found in doubtful {
+            let ignored = region.ignored(untracked.iter().map(|found| &found.path[skip..]))?;
+            for found in untracked {
                 if ignored.contains(&found.path[skip..]) {
                     if !carried.contains(&found.path[skip..]) {
-                        self.listing.left_out.insert((Why::Ignored, found.prefix()));
+                        self.listing.left_out.insert((LeftOutReason::Ignored, found.prefix()));
                         continue;
                     }
                     self.carried.insert(Raw(found.path.clone()));
@@ -366,9 +371,9 @@ impl Survey {
         Ok(())
     }
 
-    fn accept(&mut self, found: Found, open: &mut Vec<Found>, store: &Store) -> Result<()> {
+    fn accept(&mut self, found: DiskEntry, open: &mut Vec<DiskEntry>, store: &Store) -> Result<()> {
         if !is_allowed(&found.path) {
-            let why = if found.path.ends_with(b".git") { Why::Broken } else { Why::Name };
+            let why = if found.path.ends_with(b".git") { LeftOutReason::Broken } else { LeftOutReason::Name };
             self.listing.left_out.insert((why, found.prefix()));
         } else if found.kind == DIRECTORY {
             let dir = self.listing.root.join(path(&found.path));

@@ -7,16 +7,16 @@ use std::path::{Path, PathBuf};
 use std::{fs, io, thread};
 
 use crate::error::{At, Error, Result};
-use crate::git::{is_id, joined, shown, text};
-use crate::hash::{Hasher, MEMORY, Secrets};
-use crate::history::Held;
-use crate::manifest::{DIRECTORY, FILE, Manifest, Raw, Shape, VERSION};
-use crate::pack::{self, Ground};
+use crate::git::{is_id, join_thread, printable, text};
+use crate::hash::{HASH_CACHE, Hasher, Secrets};
+use crate::history::SharedPacks;
+use crate::manifest::{DIRECTORY, FILE, Manifest, Raw, TreeMetadata, VERSION};
+use crate::pack::{self, BaseCheckpoint};
 use crate::repository::Repository;
 use crate::state::State;
 use crate::store::{Entry, Format, Store, entries};
-use crate::survey::{Listing, Survey, Why};
-use crate::vault::{changes, sweep};
+use crate::survey::{LeftOutReason, Listing, Survey};
+use crate::vault::{changes, remove_debris};
 use crate::{Checkpoint, FILE_BYTES_MAX, History, Progress, Reach, Take, Taken, Vault};
 
 const LEFT_OUT_MAX: usize = 20;
@@ -33,12 +33,14 @@ impl Vault {
         let format = line.or_else(|| around.as_ref().map(|repository| repository.format));
         let store = Store::open(&self.dir, format.unwrap_or(Format::Sha1))?;
         let take = Take { tree: &tree, ..*take };
-        let once = || undisturbed(&store, &take, around.clone(), progress).inspect_err(|_| sweep(&store));
+        let once = || {
+            take_consistently(&store, &take, around.clone(), progress).inspect_err(|_| remove_debris(&store))
+        };
         match once() {
             // The user's `git gc` may have removed objects that the hash cache names. Retry without the cache and the list of
             // alternates.
             Err(Error::Git { .. } | Error::File { .. } | Error::Damaged { .. }) => {
-                fs::remove_file(store.dir.join(MEMORY)).ok();
+                fs::remove_file(store.dir.join(HASH_CACHE)).ok();
                 fs::remove_file(store.dir.join("lenders")).ok();
                 once()
             }
@@ -49,7 +51,7 @@ impl Vault {
 
 /// Takes the checkpoint again if a git command ran meanwhile. Git's state is read before the files, so the two might not match
 /// then.
-fn undisturbed(
+fn take_consistently(
     store: &Store,
     take: &Take<'_>,
     around: Option<Repository>,
@@ -85,17 +87,17 @@ fn attempt(
         (line.within.is_some() && is_id(&line.origin)).then(|| entries(store.git("ls-tree"), &line.origin));
     let tracked = first.into_iter().flatten().flatten().map(|entry| (entry.path, None)).collect();
     let mut survey = Survey::of(take.tree, around, tracked, store)?;
-    let ground = take.base.and_then(|base| Ground::of(store, base));
+    let base_checkpoint = take.base.and_then(|base| BaseCheckpoint::of(store, base));
     let secrets = Secrets::new(take.secrets);
     let mut hasher = Hasher::new(store, &secrets, progress);
-    let (parts, wanted) = repositories(store, &mut survey, &mut hasher, &secrets, ground.as_ref())?;
+    let (parts, wanted) = repositories(store, &mut survey, &mut hasher, &secrets, base_checkpoint.as_ref())?;
     let mut lfs: Vec<_> = hasher.lfs.iter().cloned().collect();
     lfs.sort();
-    let share = || shared(store, take, ground.as_ref(), &wanted, &lfs);
+    let share = || shared(store, take, base_checkpoint.as_ref(), &wanted, &lfs);
     let (snapshot, early) = thread::scope(|scope| {
         // Hashing all files and packing all history take about equally long, so a first checkpoint does both at once.
         let early = take.last.is_none().then(|| scope.spawn(share));
-        (snapshot(store, take, survey, parts, hasher), early.map(joined))
+        (snapshot(store, take, survey, parts, hasher), early.map(join_thread))
     });
     let (mut checkpoint, states) = snapshot?;
     if take.last.is_some_and(|last| last.commit == checkpoint.commit) {
@@ -104,9 +106,10 @@ fn attempt(
     let (held, history) = early.unwrap_or_else(share)?;
     checkpoint.line = crate::Line { within: checkpoint.line.within.or(line.within), ..line };
     let mut new_packs: Vec<_> = history.iter().map(|history| history.pack.clone()).collect();
-    checkpoint.packs = ground.as_ref().map_or(&held.packs, |ground| &ground.packs).clone();
-    if ground.as_ref().is_none_or(|ground| ground.commit != checkpoint.commit) {
-        let own = pack::own(store, &checkpoint.commit, &states, ground.as_ref(), &held)?;
+    checkpoint.packs =
+        base_checkpoint.as_ref().map_or(&held.packs, |base_checkpoint| &base_checkpoint.packs).clone();
+    if base_checkpoint.as_ref().is_none_or(|base_checkpoint| base_checkpoint.commit != checkpoint.commit) {
+        let own = pack::own(store, &checkpoint.commit, &states, base_checkpoint.as_ref(), &held)?;
         // A tree that alternates between two states produces the same pack again.
         if !checkpoint.packs.contains(&own) {
             checkpoint.packs.push(own.clone());
@@ -114,14 +117,14 @@ fn attempt(
         }
     }
     let line = &mut checkpoint.line;
-    if ground.is_none() {
+    if base_checkpoint.is_none() {
         (line.floor, line.floor_packs) = (checkpoint.commit.clone(), checkpoint.packs.len());
         line.anchors = Some(Vec::new());
     }
     line.anchors = line
         .anchors
         .take()
-        .and_then(|earlier| pack::anchors(store, &states, ground.as_ref(), &held, &earlier));
+        .and_then(|earlier| pack::anchors(store, &states, base_checkpoint.as_ref(), &held, &earlier));
     let changed = changes(store, &line.origin, &checkpoint.tree).map(|all| all.len()).unwrap_or_else(|_| {
         // This is the first checkpoint, or the first one's tree is not on this machine. Count changes from this one from now on.
         line.origin.clone_from(&checkpoint.tree);
@@ -137,19 +140,19 @@ fn attempt(
 fn shared(
     store: &Store,
     take: &Take<'_>,
-    ground: Option<&Ground>,
+    base_checkpoint: Option<&BaseCheckpoint>,
     wanted: &[Reach],
     lfs: &[String],
-) -> Result<(Held, Option<History>)> {
-    if let Some(ground) = ground {
-        let mut held = Held::default();
+) -> Result<(SharedPacks, Option<History>)> {
+    if let Some(base_checkpoint) = base_checkpoint {
+        let mut held = SharedPacks::default();
         let used = |history: &&History| {
-            history.needs.iter().chain([&history.pack]).all(|pack| ground.packs.contains(pack))
+            history.needs.iter().chain([&history.pack]).all(|pack| base_checkpoint.packs.contains(pack))
         };
         take.histories.iter().filter(used).for_each(|history| held.add(history));
         return Ok((held, None));
     }
-    let mut held = Held::choose(store, take.histories, wanted, lfs)?;
+    let mut held = SharedPacks::choose(store, take.histories, wanted, lfs)?;
     let history = if take.base.is_none() { held.complete(store, wanted, lfs)? } else { None };
     Ok((held, history))
 }
@@ -160,15 +163,22 @@ fn repositories(
     survey: &mut Survey,
     hasher: &mut Hasher<'_>,
     secrets: &Secrets<'_>,
-    ground: Option<&Ground>,
+    base_checkpoint: Option<&BaseCheckpoint>,
 ) -> Result<(Vec<Entry>, Vec<Reach>)> {
     let (mut parts, mut wanted) = (Vec::new(), Vec::new());
-    let stored =
-        ground.iter().flat_map(|ground| &ground.states).flat_map(|state| &state.reach.tips).collect();
+    let stored = base_checkpoint
+        .iter()
+        .flat_map(|base_checkpoint| &base_checkpoint.states)
+        .flat_map(|state| &state.reach.tips)
+        .collect();
     for (number, (repository, state)) in survey.repositories.iter_mut().enumerate() {
         let theirs = store.sibling(state.format)?;
         let left_out = &mut survey.listing.left_out;
-        left_out.extend(hide(&theirs, state, secrets, &stored)?.into_iter().map(|name| (Why::Secret, name)));
+        left_out.extend(
+            remove_secrets(&theirs, state, secrets, &stored)?
+                .into_iter()
+                .map(|name| (LeftOutReason::Secret, name)),
+        );
         let history = state.find_tips(repository, store)?;
         if state.format == store.format {
             wanted.push(history);
@@ -199,7 +209,7 @@ fn repositories(
 }
 
 /// Takes secrets out of a repository's state. Returns the files that are no longer staged.
-fn hide(
+fn remove_secrets(
     store: &Store,
     state: &mut State,
     secrets: &Secrets<'_>,
@@ -209,9 +219,11 @@ fn hide(
     if secrets.is_empty() {
         return Ok(names);
     }
-    state.config.retain(|(key, value)| !secrets.are_in(key.as_bytes()) && !secrets.are_in(value.as_bytes()));
-    for content in state.files.values_mut().filter(|content| secrets.are_in(&content.0)) {
-        content.0 = secrets.blank(&content.0);
+    state
+        .config
+        .retain(|(key, value)| !secrets.occur_in(key.as_bytes()) && !secrets.occur_in(value.as_bytes()));
+    for content in state.files.values_mut().filter(|content| secrets.occur_in(&content.0)) {
+        content.0 = secrets.redact(&content.0);
     }
     let mut staged: Vec<_> = state.index.blobs().filter(|blob| !stored.contains(&blob.id)).collect();
     let here = store.existing(staged.iter().map(|blob| &blob.id), None)?;
@@ -245,12 +257,12 @@ fn snapshot(
     let mut agent = Listing::of(take.agent_dir.unwrap_or(take.tree), names);
     hasher.files(&mut work, FILE_BYTES_MAX)?;
     hasher.files(&mut agent, FILE_BYTES_MAX)?;
-    let withheld = work.left_out.iter().filter(|(why, _)| *why <= Why::Broken);
+    let withheld = work.left_out.iter().filter(|(why, _)| *why <= LeftOutReason::Broken);
     let mut manifest = Manifest {
         version: VERSION,
         repositories: survey.repositories.into_iter().map(|(_, state)| state).collect(),
-        tree: Shape::of(&work.files, &work.directories),
-        agent: Shape::of(&agent.files, &agent.directories),
+        tree: TreeMetadata::of(&work.files, &work.directories),
+        agent: TreeMetadata::of(&agent.files, &agent.directories),
         carried: survey.carried,
         withheld: withheld.map(|(_, name)| Raw(name.strip_suffix(b"/").unwrap_or(name).into())).collect(),
     };
@@ -263,8 +275,9 @@ fn snapshot(
     parts.push(Entry { path: "manifest".into(), kind: FILE, id: object("blob", &json)? });
     parts.sort_by(|a, b| a.path.cmp(&b.path));
     // The commit has a fixed date, so that the same state always gives the same commit id.
-    let who = "Stratavore <> 0 +0000";
-    let commit = format!("tree {}\nauthor {who}\ncommitter {who}\n\nCheckpoint\n", hasher.tree(&parts)?);
+    let signature = "Stratavore <> 0 +0000";
+    let commit =
+        format!("tree {}\nauthor {signature}\ncommitter {signature}\n\nCheckpoint\n", hasher.tree(&parts)?);
     hasher.save()?;
     work.left_out
         .extend(agent.left_out.into_iter().map(|(why, name)| (why, [b"the agent's ", &name[..]].concat())));
@@ -272,7 +285,7 @@ fn snapshot(
     let checkpoint = Checkpoint {
         commit: object("commit", commit.as_bytes())?,
         tree: tree.id,
-        left_out: in_short(&work.left_out),
+        left_out: summarize_left_out(&work.left_out),
         unsaved: manifest.withheld.len() as u32,
         line: crate::Line { within: survey.within, ..crate::Line::default() },
         ..Checkpoint::default()
@@ -281,8 +294,9 @@ fn snapshot(
 }
 
 /// Describes the paths that were left out, in at most `LEFT_OUT_MAX` lines.
-fn in_short(all: &BTreeSet<(Why, Vec<u8>)>) -> Vec<String> {
+fn summarize_left_out(all: &BTreeSet<(LeftOutReason, Vec<u8>)>) -> Vec<String> {
     let named = if all.len() > LEFT_OUT_MAX { LEFT_OUT_MAX - 1 } else { all.len() };
-    let lines = all.iter().take(named).map(|(why, name)| format!("{} ({})", shown(name, 60), why.words()));
+    let lines =
+        all.iter().take(named).map(|(why, name)| format!("{} ({})", printable(name, 60), why.words()));
     lines.chain((named < all.len()).then(|| format!("and {} more", all.len() - named))).collect()
 }

@@ -130,21 +130,23 @@ impl Vault {
 
     fn ingest(&self, store: &Store, pack: &Pack) -> Result<()> {
         let file = self.pack_path(pack);
-        let again = || {
+        let discard_pack = || {
             fs::remove_file(&file).ok();
             Err(Error::MissingPack { name: pack.name.clone() })
         };
         if pack::identify(&file, store.format).ok() != Some((pack.name.clone(), pack.bytes)) {
-            return again();
+            return discard_pack();
         }
         // Git compares the bytes with the checksum.
         match store
             .git("index-pack --stdin --fix-thin --keep")
             .reading(&file)?
             .run()
-            .inspect_err(|_| sweep(store))
+            .inspect_err(|_| remove_debris(store))
         {
-            Err(Error::Git { said, .. }) if !said.contains("unresolved delta") => again(),
+            Err(Error::Git { stderr_text, .. }) if !stderr_text.contains("unresolved delta") => {
+                discard_pack()
+            }
             other => other.and_then(|_| store.write(&format!("fetched/{}", pack.name), b"")),
         }
     }
@@ -161,7 +163,7 @@ impl Vault {
                 store.existing(roots.filter(|id| id.len() == format.digits() && is_id(id)), None)?;
             if prune(&store, &roots).is_err() {
                 // Git stops at a tree that the borrowed repository has dropped. Such a checkpoint must be fetched again anyway.
-                sweep(&store);
+                remove_debris(&store);
                 roots.retain(|id| store.has_whole(id));
                 prune(&store, &roots)?;
             }
@@ -262,11 +264,11 @@ fn prune(store: &Store, roots: &BTreeSet<String>) -> Result<()> {
 }
 
 /// Removes the debris of a full disk or a power cut: half-written files, and empty files that git would mistake for objects.
-pub(crate) fn sweep(store: &Store) {
+pub(crate) fn remove_debris(store: &Store) {
     for file in Listing::of(&store.dir, [Path::new("")]).files {
         let name = text(&file.path);
-        let hollow = file.size == 0 && name.starts_with("objects/") && !name.ends_with(".keep");
-        if hollow || name.contains("/tmp_") || name.starts_with("fast_import_crash") {
+        let is_empty_object = file.size == 0 && name.starts_with("objects/") && !name.ends_with(".keep");
+        if is_empty_object || name.contains("/tmp_") || name.starts_with("fast_import_crash") {
             fs::remove_file(store.dir.join(name)).ok();
         }
     }

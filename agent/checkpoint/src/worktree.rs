@@ -10,9 +10,9 @@ use crate::error::{At, Error, Result};
 use crate::git::{bytes, list, path};
 use crate::hash::open;
 use crate::index::{Index, Tracked};
-use crate::manifest::Shape;
-use crate::place::{Place, atomically};
-use crate::repository::{Repository, read_plain};
+use crate::manifest::TreeMetadata;
+use crate::place::{TreeWriter, atomically};
+use crate::repository::{Repository, read_regular_file};
 use crate::state::{STASH, State};
 use crate::store::Store;
 use crate::survey::{Listing, Survey};
@@ -45,7 +45,7 @@ pub fn worktree(source: &Path, dest: &Path, branch: &str) -> Result<()> {
         // The destination may lie inside the source.
         let real = dir.canonicalize().at(dir)?;
         listing.directories.retain(|found| source.join(path(&found.path)) != real);
-        let mut place = Place::fresh(dir);
+        let mut place = TreeWriter::fresh(dir);
         listing.directories.iter().try_for_each(|found| place.directory(&found.path))?;
         for file in &listing.files {
             match open(&source, file) {
@@ -62,7 +62,7 @@ pub fn worktree(source: &Path, dest: &Path, branch: &str) -> Result<()> {
             let top = place.top(&state.prefix.0)?;
             clone(&repository, state, &top, &name)?;
         }
-        place.finish(&Shape::of(&[], &listing.directories))
+        place.finish(&TreeMetadata::of(&[], &listing.directories))
     })
 }
 
@@ -78,13 +78,13 @@ fn clone(source: &Repository, mut state: State, top: &Path, branch: &str) -> Res
         });
         state.set_branch(branch.as_bytes());
     }
-    let clone = state.create(top, &config::staying(&source.config))?;
+    let clone = state.create(top, &config::for_same_machine(&source.config))?;
     // A concurrent `git gc` may move objects into a new pack, which the next attempt finds.
     let all = || link(&source.objects(), &clone.objects());
     all().or_else(|_| all()).or_else(|_| all())?;
     link(&source.lfs_objects(), &clone.lfs_objects())?;
-    if let Some(lenders) = read_plain(&source.objects().join("info/alternates")) {
-        let lines = lenders.split(|byte| *byte == b'\n');
+    if let Some(alternates) = read_regular_file(&source.objects().join("info/alternates")) {
+        let lines = alternates.split(|byte| *byte == b'\n');
         let absolute = lines.map(|line| match line {
             [] | [b'#' | b'"', ..] => line.to_vec(),
             _ => bytes(&source.objects().join(path(line))).to_vec(),
@@ -149,7 +149,7 @@ pub fn branch(tree: &Path, name: &str) -> Result<()> {
     }
     // Given a user name and address, git does not look up the machine's name in DNS.
     let git = |words| {
-        repository.ask(words).set("user.name", "Stratavore").set("user.email", "stratavore@localhost")
+        repository.query(words).set("user.name", "Stratavore").set("user.email", "stratavore@localhost")
     };
     if let Some(head) = repository.resolve("HEAD")? {
         git("update-ref --create-reflog").args([&full, &head]).run()?;

@@ -26,7 +26,7 @@ pub struct Runner {
     is_over: IsOver,
     clocks: Clocks,
     /// This process's ledger, and the sums over all ledgers of the runner. Locked on blocking threads only.
-    books: Mutex<(Option<Ledger>, Tally)>,
+    accounting: Mutex<(Option<Ledger>, Tally)>,
     /// The current content of the file `waiting`, which tells the agent that a request is waiting.
     shown: Mutex<Option<Waiting>>,
 }
@@ -60,13 +60,13 @@ impl Runner {
             dir: dir.clone(),
             is_over,
             clocks,
-            books: Mutex::default(),
+            accounting: Mutex::default(),
             shown: Mutex::default(),
         })
     }
 
     /// Saves a rate limit that the provider has reported, for the agent and for the next process of the proxy.
-    pub(crate) fn note(&self, mut limit: RateLimit) -> io::Result<()> {
+    pub(crate) fn save_limit(&self, mut limit: RateLimit) -> io::Result<()> {
         let (_lock, path) = (files::lock(&self.path)?, self.path.join(LIMITS));
         let Limits { mut all } = files::read(&path)?;
         if let Some(at) = all.iter().position(|it| it.account == limit.account && it.model == limit.model) {
@@ -82,24 +82,24 @@ impl Ticket {
     /// Checks the request against rate limits and grants, and records it in the ledger if it may go. `not_before` is the end of a
     /// rate limit that this process already knows, in milliseconds since boot. Blocks. The caller must sync the entry to disk.
     pub fn admit(&self, not_before: u64) -> io::Result<AdmitDecision> {
-        let Runner { name, path, dir, is_over, clocks, books, .. } = &*self.runner;
+        let Runner { name, path, dir, is_over, clocks, accounting, .. } = &*self.runner;
         let Clocks { boot_ms, unix_ms } = clocks;
         // Nothing is sent for a runner that has ended, however long the request has waited (rule S8 in docs/protocol.md).
         if is_over(dir, name) {
             return Ok(AdmitDecision::Refused(ENDED.into()));
         }
-        let (mut books, _lock) = (locked(books), files::lock(path)?);
+        let (mut accounting, _lock) = (locked(accounting), files::lock(path)?);
         let (terms, limits): (Terms, Limits) =
             (files::read(&path.join(TERMS))?, files::read(&path.join(LIMITS))?);
         let waits = limits.all.iter().chain(&terms.given.waits);
         let own = waits.filter(|it| it.account == self.item.account && it.model == self.item.model);
         let (until_ms, now) = (own.map(|it| it.until_ms).fold(not_before, u64::max), boot_ms());
         if now < until_ms {
-            self.show(Waiting { until_ms, ..Waiting::default() }, now)?;
+            self.publish_waiting(Waiting { until_ms, ..Waiting::default() }, now)?;
             return Ok(AdmitDecision::Throttled(until_ms));
         }
         let price = price_of(&dir.prices(), &self.item.model);
-        let (usage, (ledger, tally)) = (self.estimate.priced(price), &mut *books);
+        let (usage, (ledger, tally)) = (self.estimate.priced(price), &mut *accounting);
         if !terms.given.allowances.is_empty() {
             tally.refresh(path, false)?;
         }
@@ -109,7 +109,7 @@ impl Ticket {
                 return Ok(AdmitDecision::Refused(terms.given.refusal));
             }
             let parked = if terms.given.stop { String::new() } else { terms.given.refusal };
-            self.show(Waiting { need: Some(need), parked, ..Waiting::default() }, now)?;
+            self.publish_waiting(Waiting { need: Some(need), parked, ..Waiting::default() }, now)?;
             return Ok(AdmitDecision::Parked);
         }
         // Reserve the most that this response can cost, so that only one request per session can exceed the budget.
@@ -121,13 +121,13 @@ impl Ticket {
             None => ledger.insert(Ledger::open(path, &format!("{:x}", u64::from_le_bytes(random()?)))?),
         };
         let entry = Entry { position: ledger.append(&slot)?, slot, price, counter: None };
-        self.hide();
+        self.clear_waiting();
         Ok(AdmitDecision::Go(Box::new(entry)))
     }
 
     /// Tells the agent, through the file `waiting`, that this request waits. The file names one request at a time. A request that
     /// needs a grant has priority, since the agent must ask for one.
-    fn show(&self, waiting: Waiting, now: u64) -> io::Result<()> {
+    fn publish_waiting(&self, waiting: Waiting, now: u64) -> io::Result<()> {
         let (mut shown, mut new) = (locked(&self.runner.shown), Waiting { ticket: self.number, ..waiting });
         if let Some(old) = &*shown {
             new.written_ms = old.written_ms;
@@ -140,7 +140,7 @@ impl Ticket {
     }
 
     /// Removes the file `waiting` if it names this request.
-    fn hide(&self) {
+    fn clear_waiting(&self) {
         let mut shown = locked(&self.runner.shown);
         if shown.take_if(|shown| shown.ticket == self.number).is_some() {
             std::fs::remove_file(self.runner.path.join(WAITING)).ok();
@@ -150,7 +150,7 @@ impl Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        self.hide();
+        self.clear_waiting();
     }
 }
 
@@ -168,14 +168,14 @@ impl Entry {
     /// Feeds the next chunk of the response, or its end; returns whether the count is final.
     pub fn follow(&mut self, chunk: Option<&[u8]>) -> bool {
         let Some(counter) = &mut self.counter else { return true };
-        let before = counter.said;
+        let before = counter.reported;
         match chunk {
             Some(chunk) => counter.push(chunk),
             None => counter.flush(),
         }
         let is_over = counter.is_over || chunk.is_none();
         // Write the partial count, which is better than the estimate if this process is killed.
-        if counter.said != before && !is_over {
+        if counter.reported != before && !is_over {
             self.write();
         }
         is_over

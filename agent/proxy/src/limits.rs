@@ -26,13 +26,13 @@ fn from_now(headers: &HeaderMap, name: &str, unix_ms: u64) -> Option<u64> {
         |text: &str| DateTimeParser::new().parse_timestamp(text).or_else(|_| text.parse::<Timestamp>()).ok();
     let now =
         text(headers, "date").and_then(date).map_or_else(|| unix_ms.cast_signed(), Timestamp::as_millisecond);
-    let said = text(headers, name)?;
-    let ms = match (number(headers, name), date(said)) {
+    let reported = text(headers, name)?;
+    let ms = match (number(headers, name), date(reported)) {
         // A number this large is a Unix time.
         (Some(seconds), _) if seconds > 1e9 => ((seconds * 1e3) as i64).saturating_sub(now),
         (Some(seconds), _) => (seconds * 1e3).ceil() as i64,
         (None, Some(then)) => then.as_millisecond() - now,
-        (None, None) => said.parse::<SignedDuration>().ok()?.as_millis().try_into().ok()?,
+        (None, None) => reported.parse::<SignedDuration>().ok()?.as_millis().try_into().ok()?,
     };
     Some(ms.try_into().unwrap_or(0))
 }

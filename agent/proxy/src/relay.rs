@@ -24,7 +24,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::admit::{AdmitDecision, Entry, Ticket};
 use crate::serve::Proxy;
-use crate::usage::{self, Counter, Question};
+use crate::usage::{self, Counter, RequestFields};
 use crate::{ENDED, Provider, boot_ms, limits, random, unix_ms, upstream};
 
 /// Twice the size that providers accept.
@@ -33,8 +33,8 @@ const BODY_BYTES_MAX: usize = 64 << 20;
 const RESERVED_BYTES_MAX: u64 = 4 << 20;
 /// The interval of keep-alive events for a waiting request, since programs abandon a stream that is silent for minutes.
 const PING: Duration = Duration::from_secs(10);
-const LOOK_MIN: Duration = Duration::from_millis(20);
-const LOOK_MAX: Duration = Duration::from_millis(500);
+const POLL_MIN: Duration = Duration::from_millis(20);
+const POLL_MAX: Duration = Duration::from_millis(500);
 /// The last path segments of the API calls that cost tokens.
 const METERED: [&str; 5] = ["messages", "responses", "compact", "completions", "embeddings"];
 const EVENTS: &str = "text/event-stream";
@@ -45,12 +45,12 @@ enum Failure {
     /// The program must not retry. The text is shown to the user.
     Final(String),
     /// The program should retry.
-    Passing(String),
+    Retryable(String),
 }
 
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
-        Self::Passing(format!(
+        Self::Retryable(format!(
             "the request cannot be recorded, so it was not sent: {error}; check the host's disk"
         ))
     }
@@ -58,7 +58,7 @@ impl From<io::Error> for Failure {
 
 impl From<reqwest::Error> for Failure {
     fn from(error: reqwest::Error) -> Self {
-        let kind = if error.is_builder() { Self::Final } else { Self::Passing };
+        let kind = if error.is_builder() { Self::Final } else { Self::Retryable };
         let cause = stratavore_settings::chain(&error.without_url());
         kind(format!("the provider cannot be reached: {cause}; check its URL and the host's network"))
     }
@@ -87,7 +87,7 @@ pub(crate) async fn answer(proxy: Arc<Proxy>, request: Request<Incoming>) -> Htt
     if head.headers.contains_key(UPGRADE) {
         return refusal(StatusCode::UPGRADE_REQUIRED, "the model proxy speaks plain HTTP only");
     }
-    let Some(body) = whole(body).await else {
+    let Some(body) = read_body(body).await else {
         return refusal(StatusCode::PAYLOAD_TOO_LARGE, "the request is incomplete, or has more than 64 MiB");
     };
     // No single status makes all programs give up immediately.
@@ -98,7 +98,7 @@ pub(crate) async fn answer(proxy: Arc<Proxy>, request: Request<Incoming>) -> Htt
     };
     let failed = move |failure| match failure {
         Failure::Final(why) => refusal(status, &why),
-        Failure::Passing(why) => refusal(StatusCode::BAD_GATEWAY, &why),
+        Failure::Retryable(why) => refusal(StatusCode::BAD_GATEWAY, &why),
     };
     let (endpoint, mut headers) = (&runner.route.endpoints[provider], upstream::end_to_end(head.headers));
     let Some(has_key) = upstream::authorize(&mut headers, &runner.route, endpoint) else {
@@ -111,9 +111,9 @@ pub(crate) async fn answer(proxy: Arc<Proxy>, request: Request<Incoming>) -> Htt
         Ok(client) => client,
         Err(error) => return failed(error.into()),
     };
-    let question: Question = serde_json::from_slice(&body).unwrap_or_default();
+    let fields: RequestFields = serde_json::from_slice(&body).unwrap_or_default();
     let item = UsageItem {
-        model: crate::name(&question.model),
+        model: crate::name(&fields.model),
         account: endpoint.account.clone(),
         subscription: upstream::is_subscription(&headers),
         ..UsageItem::default()
@@ -129,7 +129,7 @@ pub(crate) async fn answer(proxy: Arc<Proxy>, request: Request<Incoming>) -> Htt
         number,
         item,
         estimate: usage::estimate(&body),
-        output_max: question.output_max(),
+        output_max: fields.output_max(),
     });
     let is_metered =
         head.method == Method::POST && METERED.contains(&last) && ticket.runner.route.is_metered();
@@ -150,8 +150,8 @@ pub(crate) async fn answer(proxy: Arc<Proxy>, request: Request<Incoming>) -> Htt
     loop {
         match timeout(PING, &mut answer).await {
             Ok(answer) => return answer,
-            Err(_) if question.stream == Some(true) && is_held.load(Ordering::Relaxed) => {
-                return pinging(answer, last);
+            Err(_) if fields.stream == Some(true) && is_held.load(Ordering::Relaxed) => {
+                return respond_with_pings(answer, last);
             }
             Err(_) => {}
         }
@@ -160,7 +160,7 @@ pub(crate) async fn answer(proxy: Arc<Proxy>, request: Request<Incoming>) -> Htt
 
 /// Reads the whole body into one buffer, so that the connection's own buffer can stay small. `None` if it is incomplete or too
 /// large.
-async fn whole(mut body: Incoming) -> Option<Bytes> {
+async fn read_body(mut body: Incoming) -> Option<Bytes> {
     let mut all = Vec::with_capacity(body.size_hint().lower().min(RESERVED_BYTES_MAX) as usize);
     while let Some(frame) = body.frame().await {
         all.extend_from_slice(&frame.ok()?.into_data().unwrap_or_default());
@@ -212,7 +212,7 @@ impl Exchange {
         if self.proxy.gate(&self.ticket.item).until() > boot_ms() {
             return Ok(None);
         }
-        self.check_fence()?;
+        self.check_not_ended()?;
         entry.counter = Some(Counter::new(self.ticket.estimate, false));
         release.send(()).ok();
         sending.as_mut().await;
@@ -228,7 +228,7 @@ impl Exchange {
         let mut not_before = 0;
         loop {
             let admitted = if self.is_metered { Some(self.admitted(not_before).await?) } else { None };
-            self.check_fence()?;
+            self.check_not_ended()?;
             self.is_held.store(false, Ordering::Relaxed);
             let (response, mut entry) = match admitted {
                 None => (self.request().body(self.body.clone()).send().await?, None),
@@ -263,7 +263,7 @@ impl Exchange {
 
     /// Fails if the runner has ended or passed its deadline (rule S8). This is checked again just before sending, since writing
     /// the ledger may have taken long, and requests that cost no tokens skip admission.
-    fn check_fence(&self) -> Result<(), Failure> {
+    fn check_not_ended(&self) -> Result<(), Failure> {
         match (self.proxy.is_over)(&self.proxy.dir, &self.ticket.runner.name) {
             true => Err(Failure::Final(ENDED.into())),
             false => Ok(()),
@@ -275,7 +275,7 @@ impl Exchange {
         let (gate, began) = (self.proxy.gate(&self.ticket.item), Instant::now());
         loop {
             let (ticket, until) = (Arc::clone(&self.ticket), gate.until().max(not_before));
-            let (tell, verdict) = oneshot::channel();
+            let (decision_sender, verdict) = oneshot::channel();
             let synced = spawn_blocking(move || {
                 let verdict = ticket.admit(until);
                 let position = if let Ok(AdmitDecision::Go(entry)) = &verdict {
@@ -283,7 +283,7 @@ impl Exchange {
                 } else {
                     None
                 };
-                drop(tell.send(verdict));
+                drop(decision_sender.send(verdict));
                 position.map_or(Ok(()), |position| position.sync())
             });
             let until = match verdict.await.map_err(io::Error::other)?? {
@@ -297,9 +297,9 @@ impl Exchange {
             self.is_held.store(true, Ordering::Relaxed);
             let left = Duration::from_millis(until.saturating_sub(boot_ms()));
             if until == 0 {
-                sleep((began.elapsed() / 8).clamp(LOOK_MIN, LOOK_MAX)).await;
-            } else if left > 2 * LOOK_MAX {
-                sleep(LOOK_MAX).await;
+                sleep((began.elapsed() / 8).clamp(POLL_MIN, POLL_MAX)).await;
+            } else if left > 2 * POLL_MAX {
+                sleep(POLL_MAX).await;
             } else {
                 sleep(left).await;
                 gate.turn().await;
@@ -322,7 +322,7 @@ impl Exchange {
             };
             self.proxy.gate(item).close(limit.until_ms);
             let runner = Arc::clone(&self.ticket.runner);
-            spawn_blocking(move || runner.note(limit));
+            spawn_blocking(move || runner.save_limit(limit));
         }
         until
     }
@@ -347,7 +347,7 @@ fn relayed(mut response: reqwest::Response, entry: Option<Box<Entry>>) -> HttpRe
 
 /// Starts an event stream with keep-alive pings while the request still waits. The status is then already sent, so an error
 /// breaks the stream, and the program receives the error on its next attempt.
-fn pinging(answer: BoxFuture<'static, HttpResponse>, api: &str) -> HttpResponse {
+fn respond_with_pings(answer: BoxFuture<'static, HttpResponse>, api: &str) -> HttpResponse {
     let ping =
         if api == "completions" { ": ping\n\n" } else { "event: ping\ndata: {\"type\": \"ping\"}\n\n" };
     let parts = stream::unfold(Some(answer), move |answer| async move {
@@ -360,20 +360,20 @@ fn pinging(answer: BoxFuture<'static, HttpResponse>, api: &str) -> HttpResponse 
             Err(_) => (once(ping), Some(answer)),
         })
     });
-    typed(StatusCode::OK, EVENTS, once(ping).chain(parts.flatten()).boxed())
+    response_with_type(StatusCode::OK, EVENTS, once(ping).chain(parts.flatten()).boxed())
 }
 
 fn refusal(status: StatusCode, why: &str) -> HttpResponse {
     let kind = if status.is_server_error() { "api_error" } else { "invalid_request_error" };
     let body = json!({"type": "error", "error": {"type": kind, "message": format!("Stratavore: {why}")}});
-    typed(status, "application/json", once(body.to_string()))
+    response_with_type(status, "application/json", once(body.to_string()))
 }
 
 fn once(bytes: impl Into<Bytes>) -> BoxStream<'static, io::Result<Bytes>> {
     stream::iter([Ok(bytes.into())]).boxed()
 }
 
-fn typed(
+fn response_with_type(
     status: StatusCode,
     kind: &'static str,
     body: BoxStream<'static, io::Result<Bytes>>,

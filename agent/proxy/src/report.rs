@@ -28,7 +28,7 @@ pub struct Reporter {
     clocks: Clocks,
     tally: Tally,
     /// The provider's rate limits that the cluster has already received.
-    told_limits: Limits,
+    reported_limits: Limits,
     sent: Sent,
 }
 
@@ -48,9 +48,9 @@ impl Reporter {
     }
 
     pub fn with_clocks(dir: &Dir, runner: &str, clocks: Clocks) -> Option<Self> {
-        let (tally, told_limits, sent) = Default::default();
+        let (tally, reported_limits, sent) = Default::default();
         let route = dir.route(runner).filter(Route::is_metered)?;
-        Some(Self { path: dir.of(runner), route, clocks, tally, told_limits, sent })
+        Some(Self { path: dir.of(runner), route, clocks, tally, reported_limits, sent })
     }
 
     /// Whether a request has begun to wait since the last report.
@@ -90,8 +90,8 @@ impl Reporter {
         let ask = asks.then_some(GrantAsk { revision, running, next: waiting.need });
         let limits: Limits = files::read(&self.path.join(LIMITS))?;
         // Limits older than a minute are skipped, since their times may be from another boot.
-        let is_news = |limit: &&RateLimit| {
-            !self.told_limits.all.contains(limit) && now.abs_diff(limit.seen_ms) < 60_000
+        let is_new = |limit: &&RateLimit| {
+            !self.reported_limits.all.contains(limit) && now.abs_diff(limit.seen_ms) < 60_000
         };
         let report = UsageReport {
             session: self.route.session.clone(),
@@ -101,7 +101,7 @@ impl Reporter {
             totals: self.tally.totals((self.clocks.unix_ms)()),
             unproxied: self.tally.names().any(|name| name == TRANSCRIPT),
             ask,
-            limits: limits.all.iter().filter(is_news).map(|limit| from_now(limit.clone(), now)).collect(),
+            limits: limits.all.iter().filter(is_new).map(|limit| from_now(limit.clone(), now)).collect(),
             closed: has_ended && running.is_none(),
         };
         self.sent = Sent { at_ms: now, spent: self.tally.spent(), ticket, limits, closed: report.closed };
@@ -116,7 +116,7 @@ impl Reporter {
         if !given.known {
             return Ok(());
         }
-        self.told_limits = self.sent.limits.clone();
+        self.reported_limits = self.sent.limits.clone();
         let (before, Sent { at_ms, spent, ticket, .. }): (Terms, _) =
             (files::read(&self.path.join(TERMS))?, &self.sent);
         // A grant's duration counts from when the report was made, and a wait from when the reply came, so delays err on the safe
@@ -124,7 +124,7 @@ impl Reporter {
         for allowance in &mut given.allowances {
             allowance.amount =
                 allowance.amount.saturating_add(if allowance.usd { spent.micro_usd } else { spent.tokens });
-            allowance.until_ms = steady(
+            allowance.until_ms = without_jitter(
                 at_ms.saturating_add(allowance.until_ms - allowance.until_ms.div_ceil(SLOW_BY_ONE_IN)),
                 before.given.allowances.iter().map(|it| it.until_ms),
             );
@@ -138,7 +138,7 @@ impl Reporter {
 }
 
 /// Returns a time from `before` that is within `JITTER_MS` of `time`, or else `time`.
-fn steady(time: u64, mut before: impl Iterator<Item = u64>) -> u64 {
+fn without_jitter(time: u64, mut before: impl Iterator<Item = u64>) -> u64 {
     before.find(|old| old.abs_diff(time) < JITTER_MS).unwrap_or(time)
 }
 

@@ -31,7 +31,7 @@ pub struct Provider {
     /// The environment variable that holds the base URL.
     endpoint: &'static str,
     /// The base URL if that variable is not set.
-    usual: &'static str,
+    default_url: &'static str,
     /// The environment variables that can hold a login. The first one that is set is used.
     logins: &'static [&'static str],
 }
@@ -40,13 +40,13 @@ impl Provider {
     pub const ANTHROPIC: Self = Self {
         name: "anthropic",
         endpoint: "ANTHROPIC_BASE_URL",
-        usual: "https://api.anthropic.com",
+        default_url: "https://api.anthropic.com",
         logins: &["ANTHROPIC_AUTH_TOKEN", "ANTHROPIC_API_KEY", SUBSCRIPTION],
     };
     pub const OPENAI: Self = Self {
         name: "openai",
         endpoint: "OPENAI_BASE_URL",
-        usual: "https://api.openai.com/v1",
+        default_url: "https://api.openai.com/v1",
         logins: &["CODEX_API_KEY", "OPENAI_API_KEY"],
     };
     const ALL: [Self; 2] = [Self::ANTHROPIC, Self::OPENAI];
@@ -94,7 +94,7 @@ pub fn is_login(name: &str) -> bool {
 }
 
 /// Returns the logins in `typed`, the variables that a person gave explicitly, and removes all API keys of the same providers
-/// from `env`. The caller uses this for a program that receives those logins directly.
+/// from `env`. This is for a program that may ignore the proxy's URL, and so must get those logins unchanged.
 pub fn set_aside(env: &mut Variables, mut typed: Variables) -> Variables {
     typed.retain(|name, _| is_login(name));
     for provider in Provider::ALL {
@@ -232,14 +232,14 @@ impl Route {
         for provider in Provider::ALL {
             let given = value(env, provider.endpoint).is_some();
             // The host's key is never sent to an address that the user chose.
-            let lent = of_host.filter(|keys| {
+            let host_keys = of_host.filter(|keys| {
                 !given
                     && provider.login(env).is_none()
                     && provider.keys().any(|key| value(keys, key).is_some())
             });
-            let source = lent.unwrap_or(env);
+            let source = host_keys.unwrap_or(env);
             let (login, url) =
-                (provider.login(source), value(source, provider.endpoint).unwrap_or(provider.usual));
+                (provider.login(source), value(source, provider.endpoint).unwrap_or(provider.default_url));
             let account = login.map_or_else(
                 || format!("{}:{}", self.account, &hash([url, ""])[..8]),
                 |(name, key)| {
@@ -264,7 +264,7 @@ impl Route {
                     url: url.into(),
                     account,
                     given,
-                    of_host: lent.is_some(),
+                    of_host: host_keys.is_some(),
                     network: Network::of(source, url),
                 };
                 self.endpoints.insert(provider.name.into(), endpoint);

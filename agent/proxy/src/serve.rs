@@ -33,7 +33,7 @@ const CONNECTIONS_MAX: usize = 16_384;
 const BUFFER_BYTES_MAX: usize = 12 * 1024;
 /// The idle timeout. It is longer than programs keep an idle connection, so that they are the ones to close it.
 const IDLE: Duration = Duration::from_secs(600);
-const TEND: Duration = Duration::from_secs(1);
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay between two requests that have waited for a rate limit.
 const SPACING: Duration = Duration::from_millis(100);
 /// The longest that a rate limit holds back sessions that were not refused themselves. A limit of several days may end early
@@ -103,7 +103,7 @@ impl Proxy {
     }
 
     /// Drops the runners whose directory is gone, and the clients and gates that are no longer in use.
-    fn forget(&self) {
+    fn drop_unused(&self) {
         let mut runners = locked(&self.runners);
         runners.retain(|_, runner| runner.path.exists());
         let endpoints = || runners.values().flat_map(|runner| runner.route.endpoints.values());
@@ -121,13 +121,13 @@ pub(crate) async fn serve(listener: TcpListener, dir: Dir, is_over: IsOver, reti
         clients: Mutex::default(),
         gates: Mutex::default(),
     });
-    let (connections, mut tend) = (TaskTracker::new(), tokio::time::interval(TEND));
+    let (connections, mut cleanup) = (TaskTracker::new(), tokio::time::interval(CLEANUP_INTERVAL));
     loop {
         tokio::select! {
             biased;
             () = retire.cancelled() => break,
-            _ = tend.tick() => match watchdog::is_needed(&proxy.dir, is_over) {
-                true => proxy.forget(),
+            _ = cleanup.tick() => match watchdog::is_needed(&proxy.dir, is_over) {
+                true => proxy.drop_unused(),
                 false => retire.cancel(),
             },
             accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {

@@ -21,10 +21,10 @@ pub(crate) fn variables(pairs: &[(&str, &str)]) -> Variables {
 }
 
 #[track_caller]
-fn eventually<T>(mut look: impl FnMut() -> Option<T>) -> T {
+fn eventually<T>(mut probe: impl FnMut() -> Option<T>) -> T {
     let began = Instant::now();
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = probe() {
             return found;
         }
         assert!(began.elapsed() < TIMEOUT);
@@ -99,7 +99,7 @@ impl Host {
     /// Accepts the next request as the provider, and starts the response. The response ends when the stream is dropped.
     fn answer(&self, head: &str, body: &str) -> (TcpStream, String) {
         let (mut stream, _) = eventually(|| self.provider.accept().ok());
-        let request = until(&stream, BODY);
+        let request = read_until(&stream, BODY);
         stream.write_all(format!("HTTP/1.1 {head}\r\nconnection: close\r\n\r\n{body}").as_bytes()).unwrap();
         (stream, request)
     }
@@ -111,13 +111,13 @@ impl Host {
     }
 
     #[track_caller]
-    fn holds_back(&self) {
+    fn assert_request_waits(&self) {
         eventually(|| self.dir.waiting("one"));
         assert!(self.provider.accept().is_err());
     }
 }
 
-fn until(mut stream: impl Read, end: &str) -> String {
+fn read_until(mut stream: impl Read, end: &str) -> String {
     let (mut text, mut byte) = (String::new(), [0]);
     while !text.ends_with(end) && stream.read_exact(&mut byte).is_ok() {
         text.push(byte[0].into());
@@ -153,10 +153,10 @@ fn s9_the_estimate_is_written_before_a_request_leaves_and_the_count_before_its_l
         "{request}"
     );
     assert_eq!((left(), totals(&host.dir, "one")), (vec![(ESTIMATE, 0, true)], vec![]));
-    assert!(until(&program, "\r\n\r\n").contains("x-other: 2"));
+    assert!(read_until(&program, "\r\n\r\n").contains("x-other: 2"));
     for (part, wanted) in [(START, (70, 1, true)), (END, (70, 5, false))] {
         provider.write_all(part.as_bytes()).unwrap();
-        assert_eq!((until(&program, part).as_str(), left()), (part, vec![wanted]));
+        assert_eq!((read_until(&program, part).as_str(), left()), (part, vec![wanted]));
     }
     for input in [0, 70] {
         estimate(&host.dir, "one", "m", Usage { input: input * 2, ..Usage::default() }).unwrap();
@@ -165,7 +165,7 @@ fn s9_the_estimate_is_written_before_a_request_leaves_and_the_count_before_its_l
 }
 
 #[test]
-fn a_strange_answer_is_relayed_or_explained_and_charged_only_if_it_is_one() {
+fn an_unusual_response_is_relayed_or_explained_and_charged_only_if_a_model_answered() {
     let whole = "{\n\"usage\": {\"input_tokens\": 3,\n\"output_tokens\": 4}}";
     for (head, body, status, words, charged) in [
         ("200 OK", whole, "200", whole, Some((3, 4, false))),
@@ -180,7 +180,7 @@ fn a_strange_answer_is_relayed_or_explained_and_charged_only_if_it_is_one() {
         let host = Host::new();
         let program = host.ask();
         host.answer(head, body);
-        let answer = until(&program, "\0");
+        let answer = read_until(&program, "\0");
         assert!(
             answer[9..].starts_with(status) && answer.contains(words) && !answer.contains("made-up"),
             "{answer}"
@@ -196,7 +196,7 @@ fn a_wrong_secret_or_key_goes_nowhere() {
     {
         let mut host = Host::new();
         host.env.insert(name.into(), host.env[name].replace(part, &format!("{part}AAAA")));
-        assert!(until(host.ask(), "\n").contains(status) && host.provider.accept().is_err());
+        assert!(read_until(host.ask(), "\n").contains(status) && host.provider.accept().is_err());
     }
 }
 
@@ -205,12 +205,12 @@ fn s8_nothing_goes_out_after_the_deadline_not_even_what_has_waited() {
     let mut host = Host::new();
     host.grant(0, u64::MAX, false);
     let waited = host.ask();
-    host.holds_back();
+    host.assert_request_waits();
     std::fs::write(host.dir.of("one").join("over"), "").unwrap();
-    assert!(until(&waited, "has ended").ends_with("has ended"));
+    assert!(read_until(&waited, "has ended").ends_with("has ended"));
     host.grant(1_000_000, u64::MAX, false);
     for program in [host.ask(), host.ask_for("messages/count_tokens")] {
-        assert!(until(&program, "has ended").ends_with("has ended"));
+        assert!(read_until(&program, "has ended").ends_with("has ended"));
     }
     assert!(host.provider.accept().is_err() && totals(&host.dir, "one").is_empty());
 }
@@ -224,15 +224,15 @@ fn s10_a_request_needs_a_grant_that_covers_it_has_not_ended_and_was_not_returned
         host.grant(amount, until_ms, recalled);
         assert_eq!(host.reporter.report(false).unwrap().ask.is_some(), recalled);
         let _first = host.ask();
-        host.holds_back();
+        host.assert_request_waits();
         assert_eq!(host.reporter.report(false).unwrap().ask.unwrap().next.unwrap().tokens, ESTIMATE);
         host.grant(500, u64::MAX, false);
         let (mut running, _) = host.answer(STREAM, START);
         let second = host.ask();
-        host.holds_back();
+        host.assert_request_waits();
         running.write_all(END.as_bytes()).unwrap();
         host.answer(STREAM, END);
-        assert!(until(&second, END).ends_with(END), "once the first answer is known to be short");
+        assert!(read_until(&second, END).ends_with(END), "once the first answer is known to be short");
     }
 }
 
@@ -247,18 +247,18 @@ fn a_frozen_proxy_holds_up_no_report_and_keeps_the_grants_that_it_may_be_using()
 }
 
 #[test]
-fn who_waits_is_pinged_and_who_hangs_up_leaves_the_queue() {
+fn a_waiting_request_is_pinged_and_a_disconnected_one_leaves_the_queue() {
     let mut host = Host::new();
     host.grant(0, u64::MAX, false);
     let impatient = host.ask();
-    host.holds_back();
+    host.assert_request_waits();
     drop(impatient);
     eventually(|| host.dir.waiting("one").is_none().then_some(()));
     let patient = host.ask();
     assert!(BufReader::new(&patient).lines().any(|line| line.unwrap() == "event: ping"));
     host.grant(9999, u64::MAX, false);
     host.answer(STREAM, END);
-    assert!(until(&patient, END).ends_with(END) && host.provider.accept().is_err());
+    assert!(read_until(&patient, END).ends_with(END) && host.provider.accept().is_err());
 }
 
 #[test]
@@ -267,12 +267,14 @@ fn a_refusal_with_a_time_is_waited_out_and_not_passed_on() {
     let program = host.ask();
     host.answer("429 No\r\nretry-after: 2", "");
     host.answer(STREAM, &[START, END].concat());
-    assert!(began.elapsed() >= Duration::from_secs(2) && until(&program, END).starts_with("HTTP/1.0 200"));
+    assert!(
+        began.elapsed() >= Duration::from_secs(2) && read_until(&program, END).starts_with("HTTP/1.0 200")
+    );
     assert_eq!(totals(&host.dir, "one"), [(70, 5, false)]);
 }
 
 #[tokio::test]
-async fn those_who_have_waited_go_one_after_the_other() {
+async fn requests_pass_the_gate_one_at_a_time() {
     let (gate, began) = (serve::Gate::default(), Instant::now());
     tokio::join!(gate.turn(), gate.turn(), gate.turn());
     assert!(began.elapsed() >= Duration::from_millis(300));
@@ -295,7 +297,7 @@ fn https_goes_through_the_sessions_own_proxy_to_a_server_that_it_trusts_and_to_n
         assert_eq!(host.env["NO_PROXY"], "127.0.0.1");
         let program = host.ask();
         let (mut tunnel, _) = eventually(|| host.provider.accept().ok());
-        assert!(until(&tunnel, "\r\n\r\n").starts_with("CONNECT localhost:"));
+        assert!(read_until(&tunnel, "\r\n\r\n").starts_with("CONNECT localhost:"));
         tunnel.write_all(b"HTTP/1.1 200 OK\r\n\r\n").unwrap();
         let key = own.signing_key.serialize_der().try_into().unwrap();
         let config = rustls::ServerConfig::builder()
@@ -303,9 +305,9 @@ fn https_goes_through_the_sessions_own_proxy_to_a_server_that_it_trusts_and_to_n
             .with_single_cert(vec![own.cert.der().clone()], key);
         let mut tls =
             rustls::StreamOwned::new(rustls::ServerConnection::new(config.unwrap().into()).unwrap(), tunnel);
-        assert_eq!(until(&mut tls, BODY).contains("x-api-key: made-up"), is_trusted);
+        assert_eq!(read_until(&mut tls, BODY).contains("x-api-key: made-up"), is_trusted);
         write!(tls, "HTTP/1.1 {STREAM}\r\n\r\n{START}{END}").ok();
-        assert!(until(&program, END).contains(if is_trusted { END } else { "certificate" }));
+        assert!(read_until(&program, END).contains(if is_trusted { END } else { "certificate" }));
         assert_eq!(totals(&host.dir, "one"), Vec::from_iter(is_trusted.then_some((70, 5, false))));
     }
 }

@@ -11,8 +11,8 @@ use crate::route::{Endpoint, Network, Route, SEALED_KEY_PREFIX};
 
 const CONNECT: Duration = Duration::from_secs(30);
 /// The read timeout. Providers end a non-streaming response after ten minutes.
-const SILENCE: Duration = Duration::from_secs(630);
-const OF_ONE_HOP: [&str; 10] = [
+const READ_TIMEOUT: Duration = Duration::from_secs(630);
+const HOP_BY_HOP_HEADERS: [&str; 10] = [
     "connection",
     "content-length",
     "expect",
@@ -32,7 +32,7 @@ pub(crate) fn client(network: &Network) -> reqwest::Result<Client> {
         .redirect(reqwest::redirect::Policy::none())
         .retry(reqwest::retry::never())
         .connect_timeout(CONNECT)
-        .read_timeout(SILENCE)
+        .read_timeout(READ_TIMEOUT)
         .no_proxy();
     if !network.proxy.is_empty() {
         builder =
@@ -47,7 +47,7 @@ pub(crate) fn client(network: &Network) -> reqwest::Result<Client> {
 
 /// Removes the hop-by-hop headers.
 pub(crate) fn end_to_end(mut headers: HeaderMap) -> HeaderMap {
-    for name in OF_ONE_HOP {
+    for name in HOP_BY_HOP_HEADERS {
         headers.remove(name);
     }
     headers
@@ -60,8 +60,8 @@ pub(crate) fn authorize(headers: &mut HeaderMap, route: &Route, endpoint: &Endpo
     let mut has_key = false;
     // Keys are substituted in no other header, since a provider may quote other headers in an error.
     for (name, scheme) in [("x-api-key", ""), ("authorization", "Bearer ")] {
-        let said = headers.get(name).and_then(|value| value.to_str().ok()?.strip_prefix(scheme));
-        if let Some(sealed) = said.filter(|said| said.starts_with(SEALED_KEY_PREFIX)) {
+        let reported = headers.get(name).and_then(|value| value.to_str().ok()?.strip_prefix(scheme));
+        if let Some(sealed) = reported.filter(|reported| reported.starts_with(SEALED_KEY_PREFIX)) {
             let mut value =
                 HeaderValue::try_from(format!("{scheme}{}", route.open(endpoint, sealed)?)).ok()?;
             value.set_sensitive(true);

@@ -8,7 +8,7 @@ use stratavore_proto::v1::{Cost, Price, PriceList, Usage, UsageItem};
 const BYTES_PER_TOKEN: usize = 4;
 /// A longer string without a space is an image or the like, which costs about as much as this many bytes of text.
 const BLOB_BYTES: usize = 8192;
-const OUTPUT_UNLESS_NAMED: u64 = 32_000;
+const DEFAULT_OUTPUT_MAX: u64 = 32_000;
 /// Limit for one event or one whole response. A longer one is relayed but not parsed.
 const LINE_BYTES_MAX: usize = 16 << 20;
 /// A larger count in one response is ignored: it must be wrong, and would empty every budget.
@@ -78,16 +78,16 @@ pub(crate) fn plus(one: Cost, other: Cost) -> Cost {
 /// The fields of a request's body that the proxy reads.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Question {
+pub(crate) struct RequestFields {
     pub(crate) model: String,
     pub(crate) stream: Option<bool>,
     #[serde(alias = "max_output_tokens", alias = "max_completion_tokens")]
     max_tokens: Option<u64>,
 }
 
-impl Question {
+impl RequestFields {
     pub(crate) fn output_max(&self) -> u64 {
-        self.max_tokens.unwrap_or(OUTPUT_UNLESS_NAMED).min(TOKENS_MAX)
+        self.max_tokens.unwrap_or(DEFAULT_OUTPUT_MAX).min(TOKENS_MAX)
     }
 }
 
@@ -105,7 +105,7 @@ pub struct Counter {
     is_stream: bool,
     line: Vec<u8>,
     /// The counts that the provider has reported, or else the estimate.
-    pub(crate) said: Tokens,
+    pub(crate) reported: Tokens,
     has_input: bool,
     has_output: bool,
     /// The number of delta events so far. Each holds at least one token, so this is a lower bound of the output.
@@ -116,7 +116,7 @@ pub struct Counter {
 
 impl Counter {
     pub fn new(estimate: Tokens, is_stream: bool) -> Self {
-        Self { is_stream, said: estimate, ..Self::default() }
+        Self { is_stream, reported: estimate, ..Self::default() }
     }
 
     pub(crate) fn push(&mut self, chunk: &[u8]) {
@@ -160,25 +160,26 @@ impl Counter {
             number(&["/input_tokens", "/prompt_tokens"]).map(|all| all.saturating_sub(cached.unwrap_or(0)));
         let output = number(&["/output_tokens", "/completion_tokens"]);
         if input.is_some() && !std::mem::replace(&mut self.has_input, true) {
-            self.said.input = 0;
+            self.reported.input = 0;
         }
         self.has_output |= output.is_some() && kind != "message_start";
         // Counts are running totals, and some API gateways send zero for those that have not changed.
-        for (count, said) in [
-            (&mut self.said.input, input),
-            (&mut self.said.output, output),
-            (&mut self.said.cache_read, cached.or_else(|| number(&["/cache_read_input_tokens"]))),
-            (&mut self.said.cache_write, number(&["/cache_creation_input_tokens"])),
-            (&mut self.said.cache_write_1h, number(&["/cache_creation/ephemeral_1h_input_tokens"])),
+        for (count, reported) in [
+            (&mut self.reported.input, input),
+            (&mut self.reported.output, output),
+            (&mut self.reported.cache_read, cached.or_else(|| number(&["/cache_read_input_tokens"]))),
+            (&mut self.reported.cache_write, number(&["/cache_creation_input_tokens"])),
+            (&mut self.reported.cache_write_1h, number(&["/cache_creation/ephemeral_1h_input_tokens"])),
         ] {
-            *count = said.unwrap_or(0).max(*count);
+            *count = reported.unwrap_or(0).max(*count);
         }
     }
 
     /// The count, and whether any of it is estimated.
     pub(crate) fn count(&self) -> (Tokens, bool) {
-        let output = if self.has_output { self.said.output } else { self.said.output.max(self.deltas) };
-        (Tokens { output, ..self.said }, !(self.has_input && self.has_output))
+        let output =
+            if self.has_output { self.reported.output } else { self.reported.output.max(self.deltas) };
+        (Tokens { output, ..self.reported }, !(self.has_input && self.has_output))
     }
 }
 

@@ -24,7 +24,7 @@ const SERVE: &str = "serve";
 /// The process name. It differs from the agent's, because a user who kills the agent by name means to leave sessions running.
 const NAME: &str = "stratavore-proxy";
 const OWN_PROGRAM: &str = "/proc/self/exe";
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const BACKLOG: i32 = 4096;
 /// The most threads that wait for the disk.
 const BLOCKING_THREADS_MAX: usize = 16;
@@ -74,26 +74,26 @@ pub fn main(is_over: IsOver) -> ExitCode {
     // Relative, so that the data directory may be renamed.
     let dir = Dir(".".into());
     if std::env::args_os().nth(2).is_some_and(|word| word == SERVE) {
-        return ExitCode::from(u8::from(work(dir, is_over).is_err()));
+        return ExitCode::from(u8::from(run_server(dir, is_over).is_err()));
     }
     rustix::process::setsid().ok();
-    keep(&dir, is_over);
+    supervise(&dir, is_over);
     ExitCode::SUCCESS
 }
 
 /// The watchdog's loop: keeps one server process running, and replaces it when the agent names another binary.
-fn keep(dir: &Dir, is_over: IsOver) {
+fn supervise(dir: &Dir, is_over: IsOver) {
     let (mut serving, mut retired) = (None::<(Child, String)>, Vec::<Child>::new());
-    let lives = |child: &mut Child| matches!(child.try_wait(), Ok(None));
+    let is_running = |child: &mut Child| matches!(child.try_wait(), Ok(None));
     loop {
         let wanted = is_needed(dir, is_over)
             .then(|| files::read::<String>(&dir.0.join("program")).unwrap_or_default());
-        serving.take_if(|(child, _)| !lives(child));
+        serving.take_if(|(child, _)| !is_running(child));
         if let Some((child, _)) = serving.take_if(|(_, program)| Some(&*program) != wanted.as_ref()) {
             rustix::process::kill_process(Pid::from_child(&child), Signal::TERM).ok();
             retired.push(child);
         }
-        retired.retain_mut(lives);
+        retired.retain_mut(is_running);
         match wanted {
             None if retired.is_empty() => return,
             Some(program) if serving.is_none() => {
@@ -104,12 +104,12 @@ fn keep(dir: &Dir, is_over: IsOver) {
             }
             _ => {}
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// The server process. After SIGTERM it finishes the responses in progress and exits.
-fn work(dir: Dir, is_over: IsOver) -> io::Result<()> {
+fn run_server(dir: Dir, is_over: IsOver) -> io::Result<()> {
     let listener = TcpListener::from(io::stdin().as_fd().try_clone_to_owned()?);
     listener.set_nonblocking(true)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -117,10 +117,10 @@ fn work(dir: Dir, is_over: IsOver) -> io::Result<()> {
         .enable_all()
         .build()?;
     runtime.block_on(async {
-        let (retire, mut told) = (CancellationToken::new(), signal(SignalKind::terminate())?);
+        let (retire, mut terminate) = (CancellationToken::new(), signal(SignalKind::terminate())?);
         let guard = retire.clone().drop_guard();
         tokio::spawn(async move {
-            told.recv().await;
+            terminate.recv().await;
             drop(guard);
         });
         serve::serve(tokio::net::TcpListener::from_std(listener)?, dir, is_over, retire).await;

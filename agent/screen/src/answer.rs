@@ -36,7 +36,7 @@ fn relayed(parts: [&[u8]; 3]) -> Option<Reply> {
 }
 
 /// Relays a query about colours, with `answer` as the fallback. Programs choose their theme by the reply.
-pub(crate) fn about_colours(query: [&[u8]; 3], answer: String) -> Reply {
+pub(crate) fn colour_reply(query: [&[u8]; 3], answer: String) -> Reply {
     match relayed(query) {
         Some(Reply::Relay(query)) => Reply::RelayOr(query, answer),
         _ => Reply::Answer(answer),
@@ -67,7 +67,7 @@ pub(crate) fn relayed_apc(body: &[u8]) -> Option<Reply> {
 
 /// The emulator's state at the time of a query.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Facts {
+pub(crate) struct QueryContext {
     pub(crate) rows: u16,
     pub(crate) cols: u16,
     /// Zero based; the column may be one past the last (pending wrap).
@@ -77,23 +77,23 @@ pub(crate) struct Facts {
 
 /// The answer to a control sequence, if it is a query.
 #[must_use]
-pub(crate) fn csi(csi: &Csi<'_>, modes: &Modes, facts: Facts) -> Option<String> {
+pub(crate) fn csi(csi: &Csi<'_>, modes: &Modes, context: QueryContext) -> Option<String> {
     match (csi.prefix, csi.intermediate, csi.action) {
         (0, 0, b'c') if csi.param(0) == 0 => Some(DEVICE_ATTRIBUTES.into()),
         (b'>', 0, b'c') if csi.param(0) == 0 => Some(SECONDARY_ATTRIBUTES.into()),
-        (0, 0, b'n') => status(csi.param(0), modes, facts),
-        (b'?', 0, b'n') => private_status(csi.param(0), modes, facts),
+        (0, 0, b'n') => status(csi.param(0), modes, context),
+        (b'?', 0, b'n') => private_status(csi.param(0), modes, context),
         (b'>', 0, b'q') if csi.param(0) == 0 => {
             Some(format!("\x1bP>|stratavore({})\x1b\\", env!("CARGO_PKG_VERSION")))
         }
         // With a parameter this is a reply, not a query. Answering an echoed reply would start an endless loop.
         (b'?', 0, b'u') if csi.params.is_empty() => {
-            Some(format!("\x1b[?{}u", modes.kitty_flags(facts.alternate)))
+            Some(format!("\x1b[?{}u", modes.kitty_flags(context.alternate)))
         }
         (b'?', 0, b'm') if csi.param(0) == 4 => Some(format!("\x1b[>4;{}m", modes.modify_other_keys)),
         (b'?', b'$', b'p') => {
             let mode = csi.param(0);
-            Some(format!("\x1b[?{mode};{}$y", private_mode(mode, modes, facts)))
+            Some(format!("\x1b[?{mode};{}$y", private_mode(mode, modes, context)))
         }
         (0, b'$', b'p') => {
             let mode = csi.param(0);
@@ -101,41 +101,41 @@ pub(crate) fn csi(csi: &Csi<'_>, modes: &Modes, facts: Facts) -> Option<String> 
             let value = if known { set_or_reset(modes.ansi(mode)) } else { 0 };
             Some(format!("\x1b[{mode};{value}$y"))
         }
-        (0, 0, b't') if csi.param(0) == 18 => Some(format!("\x1b[8;{};{}t", facts.rows, facts.cols)),
+        (0, 0, b't') if csi.param(0) == 18 => Some(format!("\x1b[8;{};{}t", context.rows, context.cols)),
         _ => None,
     }
 }
 
-fn status(what: u16, modes: &Modes, facts: Facts) -> Option<String> {
+fn status(what: u16, modes: &Modes, context: QueryContext) -> Option<String> {
     match what {
         5 => Some("\x1b[0n".into()),
-        6 => Some(position("\x1b[", "", modes, facts)),
+        6 => Some(position("\x1b[", "", modes, context)),
         _ => None,
     }
 }
 
-fn private_status(what: u16, modes: &Modes, facts: Facts) -> Option<String> {
+fn private_status(what: u16, modes: &Modes, context: QueryContext) -> Option<String> {
     match what {
-        6 => Some(position("\x1b[?", ";1", modes, facts)),
+        6 => Some(position("\x1b[?", ";1", modes, context)),
         // The colour scheme is dark, to match `COLOURS`.
         996 => Some("\x1b[?997;1n".into()),
         _ => None,
     }
 }
 
-fn position(lead: &str, page: &str, modes: &Modes, facts: Facts) -> String {
+fn position(lead: &str, page: &str, modes: &Modes, context: QueryContext) -> String {
     let top = match modes.region {
         Some((top, _)) if modes.private(crate::modes::ORIGIN) => top,
         _ => 0,
     };
-    let row = facts.cursor.0.saturating_sub(top) + 1;
-    let col = facts.cursor.1.min(facts.cols.saturating_sub(1)) + 1;
+    let row = context.cursor.0.saturating_sub(top) + 1;
+    let col = context.cursor.1.min(context.cols.saturating_sub(1)) + 1;
     format!("{lead}{row};{col}{page}R")
 }
 
-fn private_mode(mode: u16, modes: &Modes, facts: Facts) -> u8 {
+fn private_mode(mode: u16, modes: &Modes, context: QueryContext) -> u8 {
     match mode {
-        47 | 1047 | 1049 => set_or_reset(facts.alternate),
+        47 | 1047 | 1049 => set_or_reset(context.alternate),
         _ if Modes::knows(mode) => set_or_reset(modes.private(mode)),
         _ => 0,
     }
@@ -165,7 +165,7 @@ pub(crate) fn osc(body: &[u8], bel: bool) -> Option<String> {
 
 /// The answer to a device control string: the value of a known setting, or "invalid request" for all others.
 #[must_use]
-pub(crate) fn dcs(body: &[u8], modes: &Modes, facts: Facts) -> Option<String> {
+pub(crate) fn dcs(body: &[u8], modes: &Modes, context: QueryContext) -> Option<String> {
     if body.starts_with(b"+q") {
         return Some("\x1bP0+r\x1b\\".into());
     }
@@ -173,7 +173,7 @@ pub(crate) fn dcs(body: &[u8], modes: &Modes, facts: Facts) -> Option<String> {
     let value = match setting {
         b" q" => format!("{} q", modes.cursor_style.unwrap_or(0)),
         b"r" => {
-            let (top, bottom) = modes.region.unwrap_or((0, facts.rows - 1));
+            let (top, bottom) = modes.region.unwrap_or((0, context.rows - 1));
             format!("{};{}r", top + 1, bottom + 1)
         }
         b"\"p" => "62;1\"p".into(),
@@ -186,10 +186,10 @@ pub(crate) fn dcs(body: &[u8], modes: &Modes, facts: Facts) -> Option<String> {
 mod tests {
     use super::*;
 
-    const FACTS: Facts = Facts { rows: 40, cols: 120, cursor: (4, 120), alternate: false };
+    const CONTEXT: QueryContext = QueryContext { rows: 40, cols: 120, cursor: (4, 120), alternate: false };
 
     fn ask(body: &str) -> Option<String> {
-        csi(&Csi::parse(body.as_bytes()).unwrap(), &Modes::default(), FACTS)
+        csi(&Csi::parse(body.as_bytes()).unwrap(), &Modes::default(), CONTEXT)
     }
 
     #[test]
@@ -224,18 +224,18 @@ mod tests {
     }
 
     #[test]
-    fn colours_are_told_with_the_same_terminator() {
+    fn colours_are_reported_with_the_terminator_of_the_query() {
         assert_eq!(osc(b"11;?", true).unwrap(), "\x1b]11;rgb:0000/0000/0000\x07");
         assert_eq!(osc(b"10;?", false).unwrap(), "\x1b]10;rgb:c0c0/c0c0/c0c0\x1b\\");
         assert_eq!(osc(b"10;?;?", true).unwrap().matches("rgb:").count(), 2);
     }
 
     #[test]
-    fn unknown_settings_get_a_no() {
+    fn unknown_settings_are_reported_as_invalid() {
         let modes = Modes::default();
-        assert_eq!(dcs(b"$q q", &modes, FACTS).unwrap(), "\x1bP1$r0 q\x1b\\");
-        assert_eq!(dcs(b"$qm", &modes, FACTS).unwrap(), "\x1bP0$r\x1b\\");
-        assert_eq!(dcs(b"+q544e", &modes, FACTS).unwrap(), "\x1bP0+r\x1b\\");
-        assert_eq!(dcs(b"0;1|17/ab", &modes, FACTS), None);
+        assert_eq!(dcs(b"$q q", &modes, CONTEXT).unwrap(), "\x1bP1$r0 q\x1b\\");
+        assert_eq!(dcs(b"$qm", &modes, CONTEXT).unwrap(), "\x1bP0$r\x1b\\");
+        assert_eq!(dcs(b"+q544e", &modes, CONTEXT).unwrap(), "\x1bP0+r\x1b\\");
+        assert_eq!(dcs(b"0;1|17/ab", &modes, CONTEXT), None);
     }
 }

@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sequences_come_apart() {
+    fn sequences_are_parsed_into_their_parts() {
         let csi = Csi::parse(b"?1049;25h").unwrap();
         assert_eq!(
             (csi.prefix, csi.action, csi.param(0), csi.param(1), csi.param(2)),

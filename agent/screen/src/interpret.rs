@@ -1,7 +1,7 @@
 //! Applies each token of a program's output (text, a control character or an escape sequence) to the emulated screen.
 
 use crate::Screen;
-use crate::answer::{self, Facts, Reply};
+use crate::answer::{self, QueryContext, Reply};
 use crate::csi::{Csi, number};
 use crate::grid::Grid;
 use crate::modes::{NEWLINE, ORIGIN, Saved};
@@ -26,11 +26,11 @@ impl Screen {
                 let query: [&[u8]; 3] = [b"\x1b]", body, if bel { b"\x07" } else { b"\x1b\\" }];
                 self.reply(
                     answer::osc(body, bel)
-                        .map(|answer| answer::about_colours(query, answer))
+                        .map(|answer| answer::colour_reply(query, answer))
                         .or_else(|| answer::relayed_osc(body, bel)),
                 );
             }
-            Token::Dcs(body) => self.reply(answer::dcs(body, &self.modes, self.facts()).map(Reply::Answer)),
+            Token::Dcs(body) => self.reply(answer::dcs(body, &self.modes, self.context()).map(Reply::Answer)),
             Token::Apc(body) => self.reply(answer::relayed_apc(body)),
         }
     }
@@ -119,11 +119,11 @@ impl Screen {
             (0, 0, b's') => self.save(),
             (0, 0, b'u') => self.restore(),
             (b'?', 0, b'n') if csi.param(0) == 996 => {
-                let answer = answer::csi(csi, &self.modes, self.facts());
-                self.reply(answer.map(|answer| answer::about_colours([b"\x1b[?", b"996", b"n"], answer)));
+                let answer = answer::csi(csi, &self.modes, self.context());
+                self.reply(answer.map(|answer| answer::colour_reply([b"\x1b[?", b"996", b"n"], answer)));
             }
             _ => {
-                let answer = answer::csi(csi, &self.modes, self.facts());
+                let answer = answer::csi(csi, &self.modes, self.context());
                 self.reply(answer.map(Reply::Answer).or_else(|| answer::relayed_csi(csi)));
             }
         }
@@ -190,8 +190,8 @@ impl Screen {
         }
     }
 
-    const fn facts(&self) -> Facts {
+    const fn context(&self) -> QueryContext {
         let (size, cursor) = (self.size(), (self.cursor.row, self.cursor.col));
-        Facts { rows: size.rows, cols: size.cols, cursor, alternate: self.is_alternate() }
+        QueryContext { rows: size.rows, cols: size.cols, cursor, alternate: self.is_alternate() }
     }
 }

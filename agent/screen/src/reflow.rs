@@ -59,9 +59,9 @@ impl Layout {
             self.done.push(row.clone());
         } else {
             // Blanks at the end of a line get no row of their own.
-            let inked = Span::front(row.text().trim_end_matches(' '), row.width()).width;
-            self.append(&row.part(0..inked));
-            self.append(&row.part(inked..inked + self.cols - self.open.width()));
+            let text_width = Span::front(row.text().trim_end_matches(' '), row.width()).width;
+            self.append(&row.part(0..text_width));
+            self.append(&row.part(text_width..text_width + self.cols - self.open.width()));
             self.done.push(std::mem::take(&mut self.open));
         }
     }

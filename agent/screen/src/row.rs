@@ -30,7 +30,7 @@ pub(crate) struct Row {
     /// Its line continues in the next row.
     pub(crate) wrapped: bool,
     /// The row has contained a character whose width terminals disagree on.
-    disputed: bool,
+    has_ambiguous_width: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -55,18 +55,18 @@ impl<'a> Span<'a> {
         Self { text: &BLANKS[..usize::from(width)], width }
     }
 
-    /// The longest prefix of `text` that fits in `room` columns.
+    /// The longest prefix of `text` that fits in `available` columns.
     #[inline]
-    pub(crate) fn front(text: &'a str, room: u16) -> Self {
+    pub(crate) fn front(text: &'a str, available: u16) -> Self {
         // Check one byte more than fits, since it might begin a combining character.
-        if text.as_bytes()[..text.len().min(usize::from(room) + 1)].is_ascii() {
-            let width = u16::try_from(text.len()).map_or(room, |length| length.min(room));
+        if text.as_bytes()[..text.len().min(usize::from(available) + 1)].is_ascii() {
+            let width = u16::try_from(text.len()).map_or(available, |length| length.min(available));
             return Self { text: &text[..usize::from(width)], width };
         }
         let mut width = 0;
         for (at, c) in text.char_indices() {
             let wider = width + width_of(c);
-            if wider > room {
+            if wider > available {
                 return Self { text: &text[..at], width };
             }
             width = wider;
@@ -86,7 +86,7 @@ pub(crate) fn width_of(c: char) -> u16 {
 
 /// Whether terminals disagree on this character's width. These characters combine several into one emoji: the joiner, variation
 /// selectors, skin tones and the halves of flags.
-const fn is_disputed(c: char) -> bool {
+const fn is_ambiguous_width(c: char) -> bool {
     matches!(c, '\u{200d}' | '\u{fe0e}' | '\u{fe0f}' | '\u{1f3fb}'..='\u{1f3ff}' | '\u{1f1e6}'..='\u{1f1ff}')
 }
 
@@ -99,8 +99,8 @@ impl Row {
         self.width
     }
 
-    pub(crate) const fn is_disputed(&self) -> bool {
-        self.disputed
+    pub(crate) const fn has_ambiguous_width(&self) -> bool {
+        self.has_ambiguous_width
     }
 
     pub(crate) fn is_blank(&self) -> bool {
@@ -119,7 +119,7 @@ impl Row {
     pub(crate) fn clear(&mut self) {
         self.text.clear();
         self.runs.clear();
-        (self.width, self.wrapped, self.disputed) = (0, false, false);
+        (self.width, self.wrapped, self.has_ambiguous_width) = (0, false, false);
     }
 
     /// Releases buffers left by an earlier, much longer line.
@@ -163,7 +163,7 @@ impl Row {
             None if *pen == PLAIN => {}
             _ if span.width == 0 => {}
             _ => {
-                self.cover();
+                self.ensure_runs();
                 self.runs.push(Run { width: span.width, pen: pen.clone(), pinned: false });
             }
         }
@@ -173,7 +173,8 @@ impl Row {
     #[inline]
     fn count(&mut self, added: Span<'_>) {
         self.width += added.width;
-        self.disputed |= added.text.len() > usize::from(added.width) && added.text.chars().any(is_disputed);
+        self.has_ambiguous_width |=
+            added.text.len() > usize::from(added.width) && added.text.chars().any(is_ambiguous_width);
     }
 
     /// Pads the row to at least this width.
@@ -208,14 +209,14 @@ impl Row {
         let before = if col == self.width { &self.text } else { Span::front(&self.text, col).text };
         if before.chars().rev().take(MARKS_MAX).any(|c| width_of(c) > 0) {
             self.text.insert(before.len(), mark);
-            self.disputed |= is_disputed(mark);
+            self.has_ambiguous_width |= is_ambiguous_width(mark);
         }
     }
 
     /// Records that the program explicitly set the column of the text that begins there.
     #[inline]
     pub(crate) fn pin(&mut self, col: u16) {
-        if self.disputed && col > 0 {
+        if self.has_ambiguous_width && col > 0 {
             let at = self.cut_runs(col);
             self.runs[at].pinned = true;
         }
@@ -248,7 +249,7 @@ impl Row {
     }
 
     /// Gives an all-plain row its one explicit run.
-    fn cover(&mut self) {
+    fn ensure_runs(&mut self) {
         if self.runs.is_empty() && self.width > 0 {
             self.runs.push(Run { width: self.width, pen: Pen::PLAIN, pinned: false });
         }
@@ -256,7 +257,7 @@ impl Row {
 
     /// Returns the index of the run that begins at `col`. A run that straddles the boundary is split in two.
     fn cut_runs(&mut self, col: u16) -> usize {
-        self.cover();
+        self.ensure_runs();
         let mut left = col;
         for (at, run) in self.runs.iter_mut().enumerate() {
             if left == 0 {

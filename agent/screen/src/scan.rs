@@ -170,9 +170,9 @@ impl Scanner {
     fn string(&mut self, input: &[u8], at: usize) -> usize {
         let ends = |byte: &u8| matches!(byte, 0x07 | 0x18 | 0x1a | 0x1b);
         let run = input[at..].iter().position(ends).unwrap_or(input.len() - at).max(1);
-        let room = STRING_MAX.saturating_sub(self.held.len());
-        self.held.extend_from_slice(&input[at..at + run.min(room)]);
-        self.overlong |= run > room;
+        let available = STRING_MAX.saturating_sub(self.held.len());
+        self.held.extend_from_slice(&input[at..at + run.min(available)]);
+        self.overlong |= run > available;
         at + run
     }
 
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_held_finishes_the_sequence_elsewhere() {
+    fn held_returns_the_unfinished_sequence() {
         let mut scanner = Scanner::default();
         scanner.scan(b"text\x1b[1;3", |_| {});
         assert_eq!(scanner.held(), b"\x1b[1;3");

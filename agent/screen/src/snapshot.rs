@@ -129,7 +129,7 @@ impl Screen {
     /// after emoji that the terminal may draw narrower or wider than this emulator counts.
     fn write_cursor(&self, out: &mut Vec<u8>) {
         let (row, col) = (self.grid.row(self.cursor.row), self.cursor.col);
-        let from = if row.is_disputed() && !self.placed && row.start_of(col) == col {
+        let from = if row.has_ambiguous_width() && !self.placed && row.start_of(col) == col {
             0
         } else if col == self.size().cols {
             row.start_of(col - 1)
@@ -153,11 +153,11 @@ fn write_rows(grid: &Grid, out: &mut Vec<u8>) {
     for (at, row) in (0u16..).zip(&grid.rows).filter(|(_, row)| row.width() > 0) {
         let overflows = |above: &Row| Span::front(row.text(), grid.size.cols - above.width()).width == 0;
         let above = at.checked_sub(1).map(|above| grid.row(above));
-        let goes_on = above.is_some_and(|above| above.wrapped && overflows(above));
-        if !goes_on {
+        let continues_line = above.is_some_and(|above| above.wrapped && overflows(above));
+        if !continues_line {
             write_move(at, 0, out);
         }
-        row.write((!goes_on).then_some(0), out);
+        row.write((!continues_line).then_some(0), out);
     }
 }
 

@@ -11,18 +11,18 @@ const EVERY: u16 = 8;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Tabs(Option<BTreeSet<u16>>);
 
-fn usual() -> BTreeSet<u16> {
+fn default_stops() -> BTreeSet<u16> {
     (EVERY..COLS_MAX).step_by(EVERY.into()).collect()
 }
 
 impl Tabs {
     pub(crate) fn stops_mut(&mut self) -> &mut BTreeSet<u16> {
-        self.0.get_or_insert_with(usual)
+        self.0.get_or_insert_with(default_stops)
     }
 
     /// A copy with the default stops, every eight columns.
     pub(crate) fn reset(&self) -> Self {
-        Self(self.0.as_ref().map(|_| usual()))
+        Self(self.0.as_ref().map(|_| default_stops()))
     }
 
     /// The next stop; it may lie beyond the screen.

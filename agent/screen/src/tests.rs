@@ -82,7 +82,7 @@ const SESSION: &str = "$ vim x\r\n\x1b[?1049h\x1b[?1h\x1b=\x1b[?2004h\x1b[?1002h
     \x1b[r\x1b[12;1H\x1b[7m-- INSERT --\x1b[m\x1b[3;4H\x1b[?25h\x1b[<u\x1b[?1002l\x1b[?2004l\x1b[?1049l\x1b[?1l\x1b>done\r\n$ ";
 
 #[test]
-fn a_snapshot_at_any_byte_goes_on_as_if_one_had_watched() {
+fn a_snapshot_at_any_byte_plus_the_rest_equals_the_whole_output() {
     for cut in 0..=SESSION.len() {
         assert_joined(SESSION.as_bytes(), cut);
     }
@@ -113,7 +113,7 @@ fn a_pending_wrap_is_restored_wherever_the_cursor_is() {
 }
 
 #[test]
-fn a_row_is_counted_from_the_scroll_region_where_rows_are() {
+fn origin_mode_counts_rows_from_the_scroll_region() {
     let mut screen = Screen::new(Size { rows: 6, cols: 7 });
     screen.feed(b"\x1b[?6h\x1b[4r  \x1b[2d");
     let shown = screen.text();
@@ -173,7 +173,7 @@ fn piece() -> impl Strategy<Value = Vec<u8>> {
 }
 
 /// Screen operations that programs use, except those that terminals disagree on.
-fn stroke() -> impl Strategy<Value = Vec<u8>> {
+fn operation() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
         "[a-z ]{0,30}".prop_map(String::into_bytes),
         "[\u{6f22}\u{e9}\u{301}\u{200d}]{0,4}".prop_map(String::into_bytes),
@@ -194,10 +194,10 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn joining_anywhere_is_the_same_as_having_watched(
-        strokes in proptest::collection::vec(stroke(), 1..40), part in 0usize..1000,
+    fn a_snapshot_of_random_output_plus_the_rest_equals_the_whole_output(
+        operations in proptest::collection::vec(operation(), 1..40), part in 0usize..1000,
     ) {
-        let bytes = strokes.concat();
+        let bytes = operations.concat();
         assert_joined(&bytes, bytes.len() * part / 1000);
     }
 }
@@ -230,13 +230,13 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn visits_from_other_windows_leave_text_and_cursor_as_they_were(
+    fn resizing_and_resizing_back_keeps_text_and_cursor(
         lines in proptest::collection::vec("((\u{1b}\\[3[1-3]m)?[a-z \u{6f22}]{0,30}e\u{301}){0,4}", 0..25),
-        visits in proptest::collection::vec((2u16..30, 2u16..90), 1..4),
+        sizes in proptest::collection::vec((2u16..30, 2u16..90), 1..4),
     ) {
         let mut screen = fed(SIZE.rows, SIZE.cols, &(lines.join("\r\n") + "$ "));
         let before = (shown(&screen), screen.scrollback());
-        for (rows, cols) in visits {
+        for (rows, cols) in sizes {
             screen.resize(Size { rows, cols });
         }
         screen.resize(SIZE);
@@ -244,8 +244,8 @@ proptest! {
     }
 
     #[test]
-    fn a_notice_goes_without_a_trace(
-        before in proptest::collection::vec(stroke(), 0..40), after in proptest::collection::vec(stroke(), 0..10),
+    fn removing_a_notice_restores_the_screen(
+        before in proptest::collection::vec(operation(), 0..40), after in proptest::collection::vec(operation(), 0..10),
     ) {
         let (mut mirror, mut terminal) = (Screen::new(SIZE), Screen::new(SIZE));
         mirror.feed(&before.concat());
@@ -294,7 +294,7 @@ fn a_larger_window_does_not_bring_back_what_was_cleared_away() {
 }
 
 #[test]
-fn the_shell_below_an_editor_is_wrapped_anew_too() {
+fn a_resize_rewraps_the_hidden_main_screen() {
     let mut screen = fed(4, 9, "12345678\r\n\x1b[?1049heditor");
     screen.resize(Size { rows: 4, cols: 5 });
     screen.feed(b"\x1b[?1049l$");

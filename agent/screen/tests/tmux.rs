@@ -75,7 +75,7 @@ impl Drop for Tmux {
 }
 
 #[test]
-fn attributes_tab_stops_emoji_and_scrollback_are_as_if_one_had_watched() {
+fn a_snapshot_reproduces_attributes_tab_stops_emoji_and_scrollback_in_tmux() {
     let tmux = Tmux::start();
     let family = "\u{1f468}\u{200d}\u{1f469}\u{200d}\u{1f467}";
     let lines: String =
@@ -101,7 +101,7 @@ fn attributes_tab_stops_emoji_and_scrollback_are_as_if_one_had_watched() {
 
 /// A random piece of output. It avoids the cases in which tmux differs from xterm: halves of wide characters, a backspace in the
 /// first column, many inserted cells, and lines inserted outside of the scroll region.
-fn stroke() -> impl Strategy<Value = String> {
+fn operation() -> impl Strategy<Value = String> {
     prop_oneof![
         4 => "[a-z\u{e9}\u{2500}]{1,40}",
         2 => "\r\n|\r|\n|\t|x\u{8}|\u{1b}[78DEM]",
@@ -115,14 +115,14 @@ fn stroke() -> impl Strategy<Value = String> {
 }
 
 #[test]
-fn random_output_is_as_if_one_had_watched() {
+fn a_snapshot_reproduces_random_output_in_tmux() {
     let tmux = Tmux::start();
     // tmux prints no cells past the last written one, so each row gets a last one.
     let edge: String = (1..=SIZE.rows).map(|row| format!("\x1b[{row};{}H|", SIZE.cols)).collect();
-    let strokes = |most| proptest::collection::vec(stroke(), 0..most);
+    let operations = |most| proptest::collection::vec(operation(), 0..most);
     let cases = std::env::var("PROPTEST_CASES").map_or(40, |cases| cases.parse().unwrap());
     let config = ProptestConfig { cases, failure_persistence: None, ..ProptestConfig::default() };
-    proptest!(config, |(before in strokes(60), after in strokes(5))| {
+    proptest!(config, |(before in operations(60), after in operations(5))| {
         tmux.assert_same(&before.concat(), &format!("{}##\x1b[m{edge}", after.concat()), "0");
     });
 }

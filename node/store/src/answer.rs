@@ -12,7 +12,7 @@ impl Node {
     pub(crate) async fn answer(self: &Arc<Self>, request: Request) -> Result<Reply> {
         let verb = Verb::try_from(request.verb).map_err(|_| not_understood())?;
         match verb {
-            Verb::Look | Verb::Write | Verb::Read => request.key.check()?,
+            Verb::GetState | Verb::Write | Verb::Read => request.key.check()?,
             Verb::List | Verb::Delete => request.key.check_stream_or_scope()?,
             Verb::CatchUp => self.catch_up().await?,
             Verb::Scopes | Verb::Changes | Verb::Found => {}
@@ -28,7 +28,7 @@ impl Node {
         // Read the flag before the data, so that data read before the node was caught up does not count.
         let mut reply = Reply { whole: disk.is_caught_up(), ..Reply::default() };
         match verb {
-            Verb::Look => reply.state = disk.state(key)?,
+            Verb::GetState => reply.state = disk.state(key)?,
             Verb::Read => reply.chunk = disk.read(key, request.offset, request.max)?,
             Verb::List => reply.entries = disk.catalog().streams_after(key)?,
             Verb::Scopes => reply.entries = disk.catalog().scopes_after(&key.scope),

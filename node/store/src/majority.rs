@@ -95,9 +95,9 @@ impl Node {
             if sets.iter().all(|set| is_majority(set, |node| answers.contains_key(node))) {
                 return Ok(answers);
             }
-            let hopeless = sets.iter().any(|set| !is_majority(set, |node| !errors.contains_key(node)));
-            if hopeless || began.elapsed() > self.pace.max_wait + self.pace.call {
-                return Err(verdict(errors));
+            let has_failed = sets.iter().any(|set| !is_majority(set, |node| !errors.contains_key(node)));
+            if has_failed || began.elapsed() > self.pace.max_wait + self.pace.call {
+                return Err(choose_error(errors));
             }
             for node in sets.concat() {
                 if asked.insert(node) {
@@ -115,7 +115,7 @@ impl Node {
 }
 
 /// Chooses the error to report. A node's explicit refusal is more informative than an unreachable node.
-fn verdict(errors: BTreeMap<u64, Error>) -> Error {
+fn choose_error(errors: BTreeMap<u64, Error>) -> Error {
     if let Some(refusal) = errors.values().find(|error| !matches!(error, Error::Unavailable(_))) {
         return refusal.clone();
     }

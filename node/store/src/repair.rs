@@ -18,7 +18,7 @@ use crate::{CHUNK_MAX, Error, Key, Result};
 
 /// How far this node has read one peer's list of changes.
 #[derive(Default)]
-struct Trail {
+struct PeerProgress {
     cursor: Cursor,
     /// Changes that the peer has reported and this node has not fetched yet.
     wanted: BTreeMap<Key, State>,
@@ -29,31 +29,31 @@ impl Node {
     /// Runs the loop. Each peer is polled by its own task, so that an unresponsive peer delays no other.
     pub(crate) async fn repair(self: &Arc<Self>) {
         let (mut rounds, mut busy) = (JoinSet::new(), BTreeSet::new());
-        let mut trails = BTreeMap::<u64, Trail>::new();
+        let mut progress_by_peer = BTreeMap::<u64, PeerProgress>::new();
         // The peers that this node has caught up with under these voters, and whether they were caught up themselves.
         let (mut voters, mut reached) = (Vec::new(), BTreeMap::new());
-        let mut haste = 0.02;
+        let mut pause = 0.02;
         loop {
             let (now, peers) = (self.cluster.voters(), self.peers());
             if now != voters {
-                (voters, reached, haste) = (now, BTreeMap::new(), 0.02);
+                (voters, reached, pause) = (now, BTreeMap::new(), 0.02);
             }
-            while let Some(Ok((peer, trail, voters_then, outcome))) = rounds.try_join_next() {
+            while let Some(Ok((peer, progress, voters_then, outcome))) = rounds.try_join_next() {
                 busy.remove(&peer);
-                trails.insert(peer, trail);
+                progress_by_peer.insert(peer, progress);
                 match outcome {
                     Ok(whole) if voters_then == voters => drop(reached.insert(peer, whole)),
                     Ok(_) => {}
                     Err::<_, Error>(error) => tracing::debug!(peer, %error, "the store's repair is not done"),
                 }
             }
-            trails.retain(|peer, _| peers.contains(peer));
+            progress_by_peer.retain(|peer, _| peers.contains(peer));
             for peer in peers.into_iter().filter(|peer| busy.insert(*peer)) {
                 let (node, voters) = (self.clone(), voters.clone());
-                let mut trail = trails.remove(&peer).unwrap_or_default();
+                let mut progress = progress_by_peer.remove(&peer).unwrap_or_default();
                 rounds.spawn(async move {
-                    let outcome = node.round(peer, &mut trail).await;
-                    (peer, trail, voters, outcome)
+                    let outcome = node.round(peer, &mut progress).await;
+                    (peer, progress, voters, outcome)
                 });
             }
             if !self.disk.is_caught_up() && self.has_all(&voters, &reached) {
@@ -62,8 +62,8 @@ impl Node {
                     Err(error) => tracing::warn!(%error, "the store has caught up but cannot note that"),
                 }
             }
-            haste = f64::min(haste * 1.5, 0.5);
-            self.rest(if self.disk.is_caught_up() { 1.0 } else { haste }).await;
+            pause = f64::min(pause * 1.5, 0.5);
+            self.rest(if self.disk.is_caught_up() { 1.0 } else { pause }).await;
         }
     }
 
@@ -75,16 +75,18 @@ impl Node {
         if !voters.iter().any(|set| set.contains(&me)) {
             return false;
         }
-        let vouched = |set: &Vec<u64>| is_majority(set, |node| reached.get(node) == Some(&true));
-        let exhausted = |set: &Vec<u64>| set.iter().all(|node| *node == me || reached.contains_key(node));
-        if voters.iter().all(vouched) {
+        let has_caught_up_majority =
+            |set: &Vec<u64>| is_majority(set, |node| reached.get(node) == Some(&true));
+        let all_reached = |set: &Vec<u64>| set.iter().all(|node| *node == me || reached.contains_key(node));
+        if voters.iter().all(has_caught_up_majority) {
             return true;
         }
         // No node has more data, but the archive (the copy in object storage) may. An unavailable archive is skipped only if some
         // peer is caught up.
-        voters.iter().all(|set| vouched(set) || exhausted(set))
+        voters.iter().all(|set| has_caught_up_majority(set) || all_reached(set))
             && self.archive.as_ref().is_none_or(|archive| {
-                archive.need() || (archive.is_unavailable(self.pace) && reached.values().any(|whole| *whole))
+                archive.request_adoption()
+                    || (archive.is_unavailable(self.pace) && reached.values().any(|whole| *whole))
             })
     }
 
@@ -92,8 +94,11 @@ impl Node {
     pub(crate) fn catch_up(self: &Arc<Self>) -> BoxFuture<'_, Result<()>> {
         let each = move |peer| async move {
             let own = peer == self.cluster.me();
-            match if own { self.disk.is_caught_up() } else { self.round(peer, &mut Trail::default()).await? }
-            {
+            match if own {
+                self.disk.is_caught_up()
+            } else {
+                self.round(peer, &mut PeerProgress::default()).await?
+            } {
                 true => Ok(()),
                 false => Err(Error::Unavailable(format!("node {peer} has not caught up"))),
             }
@@ -103,20 +108,20 @@ impl Node {
 
     /// Fetches all that `peer` has now, and returns whether the peer was caught up. This takes one message if nothing has
     /// changed.
-    async fn round(self: &Arc<Self>, peer: u64, trail: &mut Trail) -> Result<bool> {
-        let (whole, mut outcome) = (self.follow(peer, trail).await?, Ok(()));
-        let (wanted, leads) = (std::mem::take(&mut trail.wanted), trail.leads);
+    async fn round(self: &Arc<Self>, peer: u64, progress: &mut PeerProgress) -> Result<bool> {
+        let (whole, mut outcome) = (self.follow(peer, progress).await?, Ok(()));
+        let (wanted, leads) = (std::mem::take(&mut progress.wanted), progress.leads);
         if wanted.is_empty() {
             return Ok(whole);
         }
-        trail.wanted.clone_from(&wanted);
+        progress.wanted.clone_from(&wanted);
         let take = |(key, state): (Key, State)| async move {
             (Instant::now(), self.pull(peer, &key, state, leads).await, key)
         };
         let mut pulls = stream::iter(wanted).map(take).buffer_unordered(4);
         while let Some((began, result, key)) = pulls.next().await {
             match unless_deleted(result) {
-                Ok(()) => drop(trail.wanted.remove(&key)),
+                Ok(()) => drop(progress.wanted.remove(&key)),
                 // Stop after a timeout. Otherwise an unresponsive peer would hold the lock of one stream after another, and block
                 // fetches from other peers.
                 Err(silent @ Error::Unavailable(_)) if began.elapsed() >= self.pace.call => {
@@ -129,33 +134,33 @@ impl Node {
         outcome.map(|()| whole)
     }
 
-    /// Reads the peer's new changes into `trail.wanted`, and returns whether the peer is caught up.
-    async fn follow(self: &Arc<Self>, peer: u64, trail: &mut Trail) -> Result<bool> {
+    /// Reads the peer's new changes into `progress.wanted`, and returns whether the peer is caught up.
+    async fn follow(self: &Arc<Self>, peer: u64, progress: &mut PeerProgress) -> Result<bool> {
         loop {
-            let request = Request { cursor: trail.cursor, ..Request::new(Verb::Changes, &Key::default()) };
+            let request = Request { cursor: progress.cursor, ..Request::new(Verb::Changes, &Key::default()) };
             let reply = self.ask(peer, request).await?;
-            if reply.cursor.life != trail.cursor.life {
-                trail.wanted.clear();
+            if reply.cursor.life != progress.cursor.life {
+                progress.wanted.clear();
             }
-            let led = std::mem::replace(&mut trail.leads, reply.leads);
+            let led = std::mem::replace(&mut progress.leads, reply.leads);
             if let (Some(archive), true) = (&self.archive, reply.leads) {
-                archive.hear(reply.archive_error);
+                archive.set_leader_error(reply.archive_error);
                 // Only the leader's archived lengths count. The peer has just become leader, so read its changes again from the
                 // start.
                 if !led {
-                    trail.cursor = Cursor::default();
+                    progress.cursor = Cursor::default();
                     continue;
                 }
             }
-            trail.cursor = reply.cursor;
+            progress.cursor = reply.cursor;
             let is_last = reply.entries.len() < PAGE;
             for Entry { key, state } in reply.entries {
                 let differs =
                     |own: State| own.end != state.end || (reply.leads && own.archived != state.archived);
                 if self.disk.state(&key).is_ok_and(|own| state.deleted || (!key.is_scope() && differs(own))) {
-                    trail.wanted.insert(key, state);
+                    progress.wanted.insert(key, state);
                 } else {
-                    trail.wanted.remove(&key);
+                    progress.wanted.remove(&key);
                 }
             }
             if is_last {
@@ -173,7 +178,7 @@ impl Node {
             self.work(move |node| node.disk.set_archived(&name, theirs.archived)).await?;
         }
         match self.copy(peer, key, theirs).await {
-            Err(Error::Conflict(_)) => self.settle(key, theirs).await,
+            Err(Error::Conflict(_)) => self.resolve_conflict(key, theirs).await,
             other => other,
         }
     }
@@ -190,7 +195,7 @@ impl Node {
                 let has = node.disk.write(&name, theirs.base, &chunk)?.end.offset;
                 let next = theirs.end.offset.saturating_sub(has).min(CHUNK_MAX as u64);
                 if next > 0 {
-                    node.disk.check_room(&name, next)?;
+                    node.disk.check_capacity(&name, next)?;
                 }
                 Ok((has, next))
             });
@@ -204,7 +209,7 @@ impl Node {
 
     /// Discards this node's copy if a majority has the peer's different bytes. Copies can differ if a writer sent other bytes
     /// after an append that reached only a minority.
-    async fn settle(self: &Arc<Self>, key: &Key, theirs: State) -> Result<()> {
+    async fn resolve_conflict(self: &Arc<Self>, key: &Key, theirs: State) -> Result<()> {
         let agrees = |peer| async move {
             let reply =
                 self.ask_caught_up(peer, Request::write(key, theirs.base, Chunk::empty(theirs.end))).await?;

@@ -33,9 +33,10 @@ enum Source {
 
 impl Node {
     /// Asks a majority for their states of the stream.
-    pub(crate) async fn look(self: &Arc<Self>, key: &Key) -> Result<View> {
+    pub(crate) async fn query_states(self: &Arc<Self>, key: &Key) -> Result<View> {
         self.disk.state(key)?;
-        let replies = self.majority(|peer| self.ask_caught_up(peer, Request::new(Verb::Look, key))).await?;
+        let replies =
+            self.majority(|peer| self.ask_caught_up(peer, Request::new(Verb::GetState, key))).await?;
         Ok(View(replies.into_iter().map(|(peer, reply)| (peer, reply.state)).collect()))
     }
 
@@ -47,7 +48,7 @@ impl Node {
         mut offset: u64,
         mut bytes: Bytes,
     ) -> Result<u64> {
-        let view = self.look(key).await?;
+        let view = self.query_states(key).await?;
         let State { base, end, .. } = view.longest();
         if offset > end.offset {
             bytes.clear();
@@ -90,7 +91,7 @@ impl Node {
     }
 
     pub(crate) async fn read(self: &Arc<Self>, key: &Key, offset: u64, max: u64) -> Result<Bytes> {
-        let view = self.look(key).await?;
+        let view = self.query_states(key).await?;
         match view.longest().end.offset.saturating_sub(offset) {
             0 => Ok(Bytes::new()),
             left => Ok(self.fetch(key, offset, left.min(max), &view).await?.bytes),

@@ -43,21 +43,21 @@ impl Node {
     }
 
     pub(crate) async fn compact_and_repair(self: &Arc<Self>) {
-        let (mut cursor, mut joins, mut retries) = (0, BTreeMap::new(), BTreeMap::new());
+        let (mut cursor, mut compactions, mut retries) = (0, BTreeMap::new(), BTreeMap::new());
         self.work(|node| Ok(node.disk.remove_draft()?)).await.ok();
         loop {
             let now = Instant::now();
             for Entry { key, state } in self.disk.changes(&mut cursor) {
                 match surplus_pieces(state) {
-                    0 => joins.remove(&key),
+                    0 => compactions.remove(&key),
                     // With a small surplus, wait until the stream has had no append for 20 rounds.
-                    1..1000 => joins.insert(key, now + self.pace.round * 20),
-                    _ => joins.insert(key, now),
+                    1..1000 => compactions.insert(key, now + self.pace.round * 20),
+                    _ => compactions.insert(key, now),
                 };
             }
             let mut due = self.disk.catalog().damaged.clone();
             retries.retain(|_, at| *at > now);
-            due.extend(joins.extract_if(.., |_, at| *at <= now).take(32).map(|(key, _)| key));
+            due.extend(compactions.extract_if(.., |_, at| *at <= now).take(32).map(|(key, _)| key));
             due.retain(|key| !retries.contains_key(key));
             for key in due {
                 let began = Instant::now();

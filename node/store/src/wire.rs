@@ -112,7 +112,7 @@ pub(crate) struct Cursor {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]
 pub(crate) enum Verb {
     /// Return the state of `key`.
-    Look = 0,
+    GetState = 0,
     /// Append `chunk` if it leaves no gap, and sync. Bytes before `base` may be left to the archive.
     Write = 1,
     /// Return at most `max` bytes from `offset`; none if the node has no intact ones.

@@ -40,7 +40,7 @@ fn forged(world: &World, extra: &str, edit: &str) -> Checkpoint {
 }
 
 #[test]
-fn a_forged_checkpoint_stays_inside() {
+fn a_forged_checkpoint_writes_nothing_outside_its_directory() {
     let mut world = World::new(&format!("echo '* filter=x' >.gitattributes; {SMALL}; mkdir ../outside"));
     world.take("a");
     let link = r"120000 blob $out\tl\n";
@@ -69,11 +69,11 @@ fn a_forged_checkpoint_stays_inside() {
 }
 
 #[test]
-fn bare_absent_and_empty() {
+fn bare_and_missing_trees_are_refused_and_an_empty_one_works() {
     let mut world = World::new("git init --bare; mkdir ../empty");
     assert!(matches!(world.try_take("a", None), Err(Error::Bare { .. })));
     assert!(matches!(world.try_take("absent", None), Err(Error::File { .. })));
-    world.travel("empty", "b");
+    world.round_trip("empty", "b");
 }
 
 fn first(home: &Path) -> Result<Option<Taken>> {
@@ -92,7 +92,9 @@ fn first(home: &Path) -> Result<Option<Taken>> {
 
 #[test]
 fn git_is_not_installed() {
-    let Some(home) = inner_home() else { return World::new(SMALL).again(&[("PATH", "/nonexistent")]) };
+    let Some(home) = inner_home() else {
+        return World::new(SMALL).rerun_in_child(&[("PATH", "/nonexistent")]);
+    };
     assert!(matches!(first(&home), Err(Error::NoGit)));
     worktree(&home.join("a"), &home.join("b"), "x").unwrap();
     assert!(home.join("b/d/g").exists());
@@ -104,7 +106,8 @@ fn the_persons_ignore_file_counts_and_their_git_variables_do_not() {
         let script = format!(
             "{SMALL}; git config --global core.excludesFile '~/ignore'; echo key >~/ignore; touch key"
         );
-        return World::new(&script).again(&[("GIT_DIR", "/nonexistent"), ("GIT_LITERAL_PATHSPECS", "1")]);
+        return World::new(&script)
+            .rerun_in_child(&[("GIT_DIR", "/nonexistent"), ("GIT_LITERAL_PATHSPECS", "1")]);
     };
     assert_eq!(first(&home).unwrap().unwrap().checkpoint.left_out, ["key (ignored)"]);
 }
@@ -136,10 +139,10 @@ fn disks_that_are_full_or_read_only() {
         assert!(matches!(result, Err(Error::DiskFull { .. })), "{free}: {result:?}");
     }
     world.sh("disk", "rm filler");
-    world.travel("a", "disk/b");
+    world.round_trip("a", "disk/b");
     mount_remount(&disk.0, MountFlags::RDONLY, "").unwrap();
     world.new_session();
-    world.travel("disk/b", "c");
+    world.round_trip("disk/b", "c");
     worktree(&world.at("disk/b"), &world.at("d"), "x").unwrap();
     world.git_state("d");
 }

@@ -6,7 +6,7 @@ use crate::world::{SMALL, World};
 
 /// Sets up a repository with `script`, restores a checkpoint of `from` in `b`, runs the script `work` there and takes another
 /// checkpoint.
-fn away(script: &str, from: &str, work: &str) -> World {
+fn session_elsewhere(script: &str, from: &str, work: &str) -> World {
     let mut world = World::new(script);
     world.take(from);
     world.restore("b");
@@ -20,15 +20,15 @@ fn the_branch_moves_until_the_person_uses_it() {
     let script = format!(
         "echo .env >.gitignore; touch .env; echo 'workspace: {{carry: [.env]}}' >.stratavore.yaml; {SMALL}"
     );
-    let mut world = away(&script, "a", "echo 2 >f; save second; rm d/g; echo n >new");
-    let look = |world: &World| world.files("a") + &world.sh("a", "cksum .git/{index,HEAD,config}");
-    let before = look(&world);
+    let mut world = session_elsewhere(&script, "a", "echo 2 >f; save second; rm d/g; echo n >new");
+    let describe = |world: &World| world.files("a") + &world.sh("a", "cksum .git/{index,HEAD,config}");
+    let before = describe(&world);
     let pulled = world.pull("a/d").unwrap();
     assert_eq!(
         world.sh("a", "git log --format=%s s; git diff --name-status s^ s"),
         "Work\nsecond\nfirst\nD\td/g\nA\tnew"
     );
-    assert_eq!((world.pull("a").unwrap(), look(&world)), (pulled, before));
+    assert_eq!((world.pull("a").unwrap(), describe(&world)), (pulled, before));
     world.sh("b", "save third");
     world.take("b");
     assert_eq!(world.pull("a").unwrap().commit, world.sh("b", "git rev-parse HEAD"));
@@ -41,12 +41,12 @@ fn the_branch_moves_until_the_person_uses_it() {
 }
 
 #[test]
-fn with_the_persons_filters() {
+fn pull_runs_the_users_filters_and_not_the_sessions() {
     let script = "git init; git lfs install --local; git lfs track '*.bin'; echo 1 >x.bin
         printf '*.txt text\\n*.up filter=up\\n' >>.gitattributes; echo 'tr a-z A-Z' >up; git config filter.up.clean 'sh up'
         save first; rm -r .git/hooks";
     let work = "echo 2 >x.bin; save second; echo 3 >x.bin; printf 'a\\r\\n' >t.txt; echo a >t.up; echo \"touch $HOME/ran\" >up";
-    let world = away(script, "a", work);
+    let world = session_elsewhere(script, "a", work);
     world.pull("a").unwrap();
     assert!(!world.at("ran").exists() && !world.at("a/.git/hooks").exists());
     assert_eq!(world.sh("a", "git show s:t.txt s:t.up"), "a\nA");
@@ -59,16 +59,19 @@ fn with_the_persons_filters() {
 }
 
 #[test]
-fn into_new_repositories() {
-    let world =
-        away("echo 1 >f; git init --object-format=sha256 ../fresh", "a", "echo 2 >f; git init n; touch n/x");
+fn pull_works_into_empty_bare_and_shallow_repositories() {
+    let world = session_elsewhere(
+        "echo 1 >f; git init --object-format=sha256 ../fresh",
+        "a",
+        "echo 2 >f; git init n; touch n/x",
+    );
     world.pull("fresh").unwrap();
     assert_eq!(world.sh("fresh", "git show s:f s:n/x"), "2");
     let script = format!(
         "{SMALL}; touch x; save second; cd ..; git clone --depth 1 file://$HOME/a shallow
         git init --bare fresh; git init --object-format=sha256 other"
     );
-    let world = away(&script, "shallow", "echo 2 >f");
+    let world = session_elsewhere(&script, "shallow", "echo 2 >f");
     for (repository, commits) in [("fresh", "2"), ("shallow", "2"), ("a", "3")] {
         world.pull(repository).unwrap();
         assert_eq!(world.sh(repository, "git fsck --no-dangling; git rev-list --count s"), commits);
@@ -81,7 +84,7 @@ fn a_part_of_a_repository_returns_to_its_place() {
     let script = format!(
         "echo '*.log' >.gitignore; {SMALL}; touch d/a.log d/kept; git add d; echo kept >d/.gitignore; save second"
     );
-    let world = away(&script, "a/d", "test ! -e a.log; echo 2 >g; touch b.log");
+    let world = session_elsewhere(&script, "a/d", "test ! -e a.log; echo 2 >g; touch b.log");
     world.pull("a/d").unwrap();
     assert_eq!(world.sh("a", "git diff --name-status main s; git rev-list --count s"), "M\td/g\n3");
 }
@@ -91,7 +94,7 @@ fn work_in_a_submodule_arrives_there() {
     let script = format!(
         "{SMALL}; git clone . ../lib; git submodule add ../lib sub; save sub; git clone . ../without"
     );
-    let world = away(&script, "a", "cd sub; echo 2 >f; save inner; echo 3 >f");
+    let world = session_elsewhere(&script, "a", "cd sub; echo 2 >f; save inner; echo 3 >f");
     assert!(world.pull("a").unwrap().notes.is_empty());
     assert_eq!(world.sh("a", "git -C sub show $(git rev-parse s:sub):f s^:f"), "3\n2");
     assert!(world.pull("without").unwrap().notes[0].contains("submodule sub/"));

@@ -49,7 +49,7 @@ fn one_change_among_many_files() {
 }
 
 #[test]
-fn the_first_is_no_larger_than_a_bundle() {
+fn the_first_checkpoint_is_no_larger_than_a_git_bundle() {
     // A committed file over the limit is sent too.
     let (bytes, large) = if long() { (449_000_000, 51_000_000) } else { (1_000_000, 1000) };
     let mut world = World::new(&format!(

@@ -21,24 +21,24 @@ fn every_state_of_a_file_and_a_merge_under_way() {
         git update-index --split-index --untracked-cache; git status
         mkdir -p ~/agent/{plans,todo}; cd ~/agent; echo p >plans/p; echo t >todo/s.json; echo no >todo/other"#,
     );
-    world.travel("a", "b");
+    world.round_trip("a", "b");
     world.sh("", "rm -r a agent vault");
     world.vault.restore_agent_files(world.last(), &world.at("agent")).unwrap();
     assert_eq!(world.sh("agent", "cat */*"), "p\nt");
     assert_eq!(world.try_take("b", Some(world.last())).unwrap(), None);
-    let go_on = "rm -r ~/.tmp*; git checkout -q big.bin; cat big.bin; save merged; git show HEAD^2:both stash@{1}:staged";
-    assert_eq!(world.sh("b", go_on), "old\nside\n1");
+    let continue_work = "rm -r ~/.tmp*; git checkout -q big.bin; cat big.bin; save merged; git show HEAD^2:both stash@{1}:staged";
+    assert_eq!(world.sh("b", continue_work), "old\nside\n1");
 }
 
 #[test]
-fn a_rebase_goes_on_elsewhere() {
+fn a_rebase_can_be_continued_after_a_restore() {
     let mut world = World::new(SMALL);
     world.sh(
         "a",
         "git branch side; echo 2 >f; save two; git checkout side; echo 3 >f; save three; touch h; save four
         git rebase main || true",
     );
-    world.travel("a", "b");
+    world.round_trip("a", "b");
     stratavore_checkpoint::branch(&world.at("b"), "new").unwrap();
     world.sh("b", "echo 4 >f; git add f; git rebase --continue");
     assert_eq!(
@@ -68,9 +68,9 @@ fn every_kind_of_repository() {
         println!("{name}");
         world.new_session();
         world.sh("", &format!("mkdir {name}; cd {name}; {make}; echo new >new"));
-        world.travel(name, &format!("{name}2"));
+        world.round_trip(name, &format!("{name}2"));
         world.sh(&format!("{name}2"), later);
-        world.travel(&format!("{name}2"), &format!("{name}3"));
+        world.round_trip(&format!("{name}2"), &format!("{name}3"));
     }
 }
 
@@ -83,7 +83,7 @@ fn submodules_and_nested_repositories() {
         (cd sub; echo 2 >f; save inner; echo 3 >f); git init fresh; echo 1 >fresh/f
         git clone --depth 1 file://$PWD shallow",
     );
-    world.travel("a", "b");
+    world.round_trip("a", "b");
     for inner in ["sub", "fresh", "shallow", "d/linked"] {
         assert_eq!(world.git_state(&format!("a/{inner}")), world.git_state(&format!("b/{inner}")));
     }
@@ -149,7 +149,7 @@ fn rewind_keeps_commits_and_what_was_left_out() {
 }
 
 #[test]
-fn git_that_runs_during_a_checkpoint_does_not_part_the_files_from_index_and_head() {
+fn a_commit_during_a_checkpoint_leaves_files_index_and_head_consistent() {
     let mut world = World::new("git init -q; echo one >file; save first");
     world.take("a");
     world.sh("a", "echo two >file");

@@ -16,14 +16,14 @@ fn clones_share_one_history() {
     assert!(sent(&world.take("a")) > 200_000);
     for (clone, adds) in [("same", false), ("behind", false), ("ahead", true)] {
         world.new_session();
-        let taken = world.travel(clone, &format!("{clone}2"));
+        let taken = world.round_trip(clone, &format!("{clone}2"));
         assert!(sent(&taken) < 4000 && taken.history.is_some() == adds, "{taken:?}");
         assert!(!world.has_stored("private-work"));
     }
     // The new vault has never seen the objects of the base checkpoint.
     world.vault = world.new_vault();
     world.sh("ahead", "echo 4 >f; save fourth");
-    let taken = world.travel("ahead", "ahead3");
+    let taken = world.round_trip("ahead", "ahead3");
     assert!(
         sent(&taken) < 4000 && taken.history.is_none() && taken.checkpoint.files_changed == 1,
         "{taken:?}"
@@ -31,7 +31,7 @@ fn clones_share_one_history() {
 }
 
 #[test]
-fn a_long_line_has_few_packs_and_misses_no_quick_edit() {
+fn many_checkpoints_need_few_packs_and_miss_no_quick_edit() {
     let mut world = World::new(&format!("{NOISE} >noise"));
     world.take("a");
     for turn in 10..44 {
@@ -45,7 +45,7 @@ fn a_long_line_has_few_packs_and_misses_no_quick_edit() {
 }
 
 #[test]
-fn superseded_objects_go() {
+fn superseded_objects_are_pruned() {
     let mut world = World::new(SMALL);
     let mut last = world.take("a").checkpoint;
     // A few large files become loose objects; many small ones become a pack.
@@ -55,11 +55,11 @@ fn superseded_objects_go() {
         world.vault.prune(&[world.last(), &last]).unwrap();
         assert!(world.sh("vault", "cat sha1/objects/*/* | wc -c").parse::<u32>().unwrap() < 450_000);
     }
-    world.travel("a", "b");
+    world.round_trip("a", "b");
 }
 
 #[test]
-fn a_gc_or_a_power_cut_takes_objects_away() {
+fn checkpoints_recover_from_objects_lost_to_gc_or_a_power_cut() {
     let mut world = World::new(SMALL);
     world.take("a");
     world.sh("a", "echo new >d/new; save second; sleep 0.1");
@@ -71,11 +71,11 @@ fn a_gc_or_a_power_cut_takes_objects_away() {
     world.vault.prune(&[world.last(), &within]).unwrap();
     world.take("a");
     world.sh("a", "echo 2 >f; for f in ~/vault/sha1/objects/??/*; do rm -f $f; touch $f; done");
-    world.travel("a", "b");
+    world.round_trip("a", "b");
 }
 
 #[test]
-fn files_come_and_go_meanwhile() {
+fn files_may_appear_and_vanish_during_a_checkpoint() {
     let mut world = World::new(&format!("seq 50 | split -l 1; {SMALL}"));
     let churn = "until [ -e ../stop ]; do rm -rf x* t; mkdir -p t/u; seq 50 | tee t/u/v | split -l 1; done";
     let results: Vec<_> = std::thread::scope(|scope| {
@@ -85,7 +85,7 @@ fn files_come_and_go_meanwhile() {
         results
     });
     assert!(results.iter().all(Result::is_ok), "{results:?}");
-    world.travel("a", "b");
+    world.round_trip("a", "b");
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn a_damaged_pack_is_asked_for_again() {
 }
 
 #[test]
-fn a_lender_that_lacks_a_branch_serves_pull_but_not_restore() {
+fn a_borrowed_repository_that_lacks_a_branch_serves_pull_but_not_restore() {
     let mut world = World::new(&format!(
         "{SMALL}; git clone . ../other; git checkout -b side; touch s; save side; git checkout main"
     ));

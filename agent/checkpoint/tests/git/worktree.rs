@@ -12,12 +12,15 @@ fn a_clone_with_the_uncommitted_work() {
     worktree(&world.at("a"), &world.at("w/one"), "stratavore/one").unwrap();
     world.sh("a", "rm out");
     assert_eq!(world.files("a"), world.files("w/one"));
-    let look = "git status -s; git remote -v; git rev-parse HEAD";
-    assert_eq!(world.sh("a", look), world.sh("w/one", look));
+    let describe = "git status -s; git remote -v; git rev-parse HEAD";
+    assert_eq!(world.sh("a", describe), world.sh("w/one", describe));
     let own = "git branch --show-current; git stash list; find .git/objects -type f -links 1";
     assert_eq!(world.sh("w/one", own), "stratavore/one");
     branch(&world.at("w/one"), "two").unwrap();
-    assert_eq!((world.sh("w/one", own), world.sh("w/one", look)), ("two".into(), world.sh("a", look)));
+    assert_eq!(
+        (world.sh("w/one", own), world.sh("w/one", describe)),
+        ("two".into(), world.sh("a", describe))
+    );
     assert!(matches!(branch(&world.at("w/one"), "a..b"), Err(Error::Branch { .. })));
     worktree(&world.at("bare"), &world.at("w/three"), "three").unwrap();
     assert_eq!(world.sh("w/three", "git status -sb; cat d/g"), "## three\n1");
@@ -26,7 +29,7 @@ fn a_clone_with_the_uncommitted_work() {
 }
 
 #[test]
-fn without_git_a_copy() {
+fn a_directory_without_a_repository_is_copied() {
     let world = World::new("mkdir -p d/e; echo 1 >d/f; chmod 600 d/f; ln -s d l");
     worktree(&world.at("a"), &world.at("b"), "x").unwrap();
     branch(&world.at("b"), "y").unwrap();
@@ -34,7 +37,7 @@ fn without_git_a_copy() {
 }
 
 #[test]
-fn settings_as_people_save_them() {
+fn settings_are_read_in_any_encoding_and_bad_ones_are_explained() {
     let dir = tempfile::tempdir().unwrap();
     assert_eq!(Settings::read(dir.path()).unwrap(), Settings::default());
     let read = |bytes: &[u8]| {

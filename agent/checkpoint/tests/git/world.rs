@@ -49,7 +49,7 @@ impl World {
 
     /// Runs the calling test again in a child process with this directory as its home. There [`inner_home`] returns the
     /// directory.
-    pub(crate) fn again(&self, variables: &[(&str, &str)]) {
+    pub(crate) fn rerun_in_child(&self, variables: &[(&str, &str)]) {
         let mut command = self.command(&std::env::current_exe().unwrap());
         command.args(["--exact", std::thread::current().name().unwrap()]).env("INNER_HOME", self.dir.path());
         assert!(output(command.envs(variables.iter().copied())).contains("1 passed"));
@@ -109,7 +109,7 @@ impl World {
 
     /// Takes a checkpoint of `from`, restores it in `to`, and asserts that files and git state are equal.
     #[track_caller]
-    pub(crate) fn travel(&mut self, from: &str, to: &str) -> Taken {
+    pub(crate) fn round_trip(&mut self, from: &str, to: &str) -> Taken {
         let taken = self.take(from);
         self.restore(to);
         assert_eq!(self.files(from), self.files(to));

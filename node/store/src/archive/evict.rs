@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use super::object::{BLOCK, best};
-use super::{Archive, note};
+use super::object::{BLOCK, furthest_object};
+use super::{Archive, record_outcome};
 use crate::disk::unless_deleted;
 use crate::node::{Node, lock};
 use crate::wire::{Entry, State};
@@ -13,31 +13,33 @@ use crate::{Error, JOURNAL, Key, Result};
 /// Eviction begins at this percentage of the store's size limit, well before the alarm at 80.
 pub(super) const EVICTION_PERCENT: u64 = 70;
 /// Eviction ends at this percentage.
-const RELIEVED: u64 = 60;
+const EVICTION_END_PERCENT: u64 = 60;
 
 impl Node {
     pub(super) async fn evict(self: &Arc<Self>, archive: &Archive) {
         loop {
-            let outcome = self.make_room(archive).await;
-            note(&mut lock(&archive.notes).evict_error, &outcome);
+            let outcome = self.free_space(archive).await;
+            record_outcome(&mut lock(&archive.status).evict_error, &outcome);
             lock(&archive.recent).retain(|reading| reading.at.elapsed() < self.pace.round * 10);
             // A session stays prioritized for upload for a while, since the leader may be the last node to receive its newest
             // bytes.
-            lock(&archive.notes).hurried.retain(|_, at| at.elapsed() < self.pace.round * 2);
+            lock(&archive.status).prioritized.retain(|_, at| at.elapsed() < self.pace.round * 2);
             self.rest(if outcome.is_ok() { 1.0 } else { 5.0 }).await;
         }
     }
 
-    async fn make_room(self: &Arc<Self>, archive: &Archive) -> Result<()> {
+    async fn free_space(self: &Arc<Self>, archive: &Archive) -> Result<()> {
         let mut outcome = Ok(());
-        for Entry { key, state } in self.work(|node| Ok(node.spare())).await? {
-            match self.confirm(archive, &key, state).await {
-                Ok(()) => unless_deleted(self.work(move |node| node.disk.leave(&key, state.end)).await)?,
+        for Entry { key, state } in self.work(|node| Ok(node.eviction_candidates())).await? {
+            match self.verify_archived(archive, &key, state).await {
+                Ok(()) => {
+                    unless_deleted(self.work(move |node| node.disk.evict_up_to(&key, state.end)).await)?
+                }
                 Err(Error::Deleted) => {}
-                Err(away @ Error::Unavailable(_)) => return Err(away),
+                Err(unavailable @ Error::Unavailable(_)) => return Err(unavailable),
                 Err(error) => outcome = Err(error),
             }
-            if !self.work(|node| Ok(node.disk.is_nearly_full(RELIEVED))).await? {
+            if !self.work(|node| Ok(node.disk.is_nearly_full(EVICTION_END_PERCENT))).await? {
                 break;
             }
         }
@@ -45,22 +47,27 @@ impl Node {
     }
 
     /// The candidates for eviction, the oldest first. Journals (the sessions' transcripts) come after all other streams.
-    fn spare(&self) -> Vec<Entry> {
+    fn eviction_candidates(&self) -> Vec<Entry> {
         if !self.disk.is_nearly_full(EVICTION_PERCENT) {
             return Vec::new();
         }
         let archived =
             |entry: &Entry| entry.state.held() > 0 && entry.state.archived >= entry.state.end.offset;
-        let mut spare: Vec<_> = self.disk.changes(&mut 0).filter(archived).collect();
-        spare.sort_by_key(|entry| entry.key.file == JOURNAL);
-        spare
+        let mut eviction_candidates: Vec<_> = self.disk.changes(&mut 0).filter(archived).collect();
+        eviction_candidates.sort_by_key(|entry| entry.key.file == JOURNAL);
+        eviction_candidates
     }
 
     /// Reads back from the archive all that this node holds of a stream, and re-uploads anything missing or damaged.
-    pub(super) async fn confirm(self: &Arc<Self>, archive: &Archive, key: &Key, own: State) -> Result<()> {
+    pub(super) async fn verify_archived(
+        self: &Arc<Self>,
+        archive: &Archive,
+        key: &Key,
+        own: State,
+    ) -> Result<()> {
         let (objects, mut point) = (archive.objects(key).await?, own.base);
         while point.offset < own.end.offset {
-            let chunk = match best(&objects, point.offset) {
+            let chunk = match furthest_object(&objects, point.offset) {
                 Some(object) => match archive.get(key, object).await {
                     Err(Error::Io(why)) => {
                         tracing::warn!(why, "uploading it again");
@@ -74,7 +81,7 @@ impl Node {
                 None => {
                     // The object may be missing because the stream was deleted without this node's knowledge. Asking a majority
                     // fails in that case.
-                    self.look(key).await?;
+                    self.query_states(key).await?;
                     let to = own.end.offset.min((point.offset / BLOCK + 1) * BLOCK);
                     let new = archive.put(key, self.fetch_all(key, point.offset, to).await?).await?;
                     archive.get(key, new).await?

@@ -17,7 +17,7 @@ use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 pub use self::config::ArchiveConfig;
-use self::object::{Object, best};
+use self::object::{Object, furthest_object};
 use crate::disk::unless_missing;
 use crate::node::{blocking, lock};
 use crate::wire::Chunk;
@@ -30,8 +30,8 @@ pub(crate) struct Archive {
     config: ArchiveConfig,
     cluster: Arc<dyn Cluster>,
     client: OnceCell<Arc<dyn ObjectStore>>,
-    notes: Mutex<ArchiveStatus>,
-    recent: Mutex<VecDeque<Reading>>,
+    status: Mutex<ArchiveStatus>,
+    recent: Mutex<VecDeque<CachedRead>>,
 }
 
 #[derive(Default)]
@@ -43,7 +43,7 @@ struct ArchiveStatus {
     /// Whether this node has added the archive's streams and tombstones to its own catalog.
     adopted: bool,
     /// The scopes whose new bytes are uploaded without the usual delay, and when that was asked for.
-    hurried: BTreeMap<String, Instant>,
+    prioritized: BTreeMap<String, Instant>,
     upload_error: Option<String>,
     evict_error: Option<String>,
     leader_error: Option<String>,
@@ -51,7 +51,7 @@ struct ArchiveStatus {
 
 /// The object list of a recently read stream, and the bytes last read from it.
 #[derive(Clone)]
-struct Reading {
+struct CachedRead {
     key: Key,
     objects: Arc<[Object]>,
     chunk: Chunk,
@@ -67,39 +67,39 @@ struct Contents {
 
 impl Archive {
     pub(crate) fn new(config: ArchiveConfig, cluster: Arc<dyn Cluster>) -> Self {
-        Self { config, cluster, client: OnceCell::new(), notes: Mutex::default(), recent: Mutex::default() }
+        Self { config, cluster, client: OnceCell::new(), status: Mutex::default(), recent: Mutex::default() }
     }
 
     /// Asks the upload loop to add the archive's contents to this node's catalog, and returns whether it has done so.
-    pub(crate) fn need(&self) -> bool {
-        let mut notes = lock(&self.notes);
-        notes.needed.get_or_insert_with(Instant::now);
-        notes.adopted
+    pub(crate) fn request_adoption(&self) -> bool {
+        let mut status = lock(&self.status);
+        status.needed.get_or_insert_with(Instant::now);
+        status.adopted
     }
 
     /// Whether the archive has failed, or has not responded for half of `pace.max_wait`.
     pub(crate) fn is_unavailable(&self, pace: Pace) -> bool {
-        let notes = lock(&self.notes);
-        let overdue = notes.needed.is_some_and(|since| since.elapsed() > pace.max_wait / 2);
-        notes.upload_error.is_some() || (overdue && !notes.answered)
+        let status = lock(&self.status);
+        let overdue = status.needed.is_some_and(|since| since.elapsed() > pace.max_wait / 2);
+        status.upload_error.is_some() || (overdue && !status.answered)
     }
 
     pub(crate) fn prioritize(&self, scope: &str) {
-        lock(&self.notes).hurried.insert(scope.to_owned(), Instant::now());
+        lock(&self.status).prioritized.insert(scope.to_owned(), Instant::now());
     }
 
-    pub(crate) fn hear(&self, leader_error: Option<String>) {
-        lock(&self.notes).leader_error = leader_error;
+    pub(crate) fn set_leader_error(&self, leader_error: Option<String>) {
+        lock(&self.status).leader_error = leader_error;
     }
 
     pub(crate) fn own_error(&self) -> Option<String> {
-        let notes = lock(&self.notes);
-        notes.upload_error.as_ref().or(notes.evict_error.as_ref()).cloned()
+        let status = lock(&self.status);
+        status.upload_error.as_ref().or(status.evict_error.as_ref()).cloned()
     }
 
     pub(crate) fn error(&self) -> Option<String> {
         let follows = !self.cluster.is_leader();
-        self.own_error().or_else(|| lock(&self.notes).leader_error.clone().filter(|_| follows))
+        self.own_error().or_else(|| lock(&self.status).leader_error.clone().filter(|_| follows))
     }
 
     async fn client(&self) -> Result<&Arc<dyn ObjectStore>> {
@@ -114,7 +114,7 @@ impl Archive {
     async fn list(&self, prefix: &str, mut each: impl FnMut(ObjectMeta)) -> Result<()> {
         let mut listing = self.client().await?.list(Some(&prefix.into()));
         while let Some(meta) = listing.try_next().await.map_err(|error| self.config.archive_error(&error))? {
-            lock(&self.notes).answered = true;
+            lock(&self.status).answered = true;
             each(meta);
         }
         Ok(())
@@ -213,18 +213,18 @@ impl Archive {
     }
 
     async fn read_among(&self, key: &Key, offset: u64, objects: Arc<[Object]>) -> Result<Option<Chunk>> {
-        let Some(object) = best(&objects, offset) else { return Ok(None) };
+        let Some(object) = furthest_object(&objects, offset) else { return Ok(None) };
         let chunk = self.get(key, object).await?;
         let mut recent = lock(&self.recent);
         recent.retain(|reading| reading.key != *key);
-        recent.push_front(Reading { key: key.clone(), objects, chunk: chunk.clone(), at: Instant::now() });
+        recent.push_front(CachedRead { key: key.clone(), objects, chunk: chunk.clone(), at: Instant::now() });
         recent.truncate(READERS);
         Ok(Some(chunk))
     }
 }
 
 /// Stores the error for `stratavore status`, and logs only when the archive starts or stops failing.
-fn note(slot: &mut Option<String>, outcome: &Result<()>) {
+fn record_outcome(slot: &mut Option<String>, outcome: &Result<()>) {
     match (&slot, outcome) {
         (None, Err(error)) => {
             tracing::warn!(%error, "the archive cannot be used; the nodes keep their copies")

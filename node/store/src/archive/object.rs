@@ -99,6 +99,6 @@ pub(super) fn reach(objects: &mut [Object], from: Point) -> Point {
 }
 
 /// The object that reaches furthest from `offset`.
-pub(super) fn best(objects: &[Object], offset: u64) -> Option<Object> {
+pub(super) fn furthest_object(objects: &[Object], offset: u64) -> Option<Object> {
     objects.iter().filter(|object| object.holds(offset)).max_by_key(|object| object.end.offset).copied()
 }

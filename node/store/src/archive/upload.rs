@@ -11,16 +11,16 @@ use tokio::time::Instant;
 
 use super::evict::EVICTION_PERCENT;
 use super::object::{BLOCK, Object, reach};
-use super::{Archive, Contents, note};
+use super::{Archive, Contents, record_outcome};
 use crate::disk::{make_dir, unless_deleted};
 use crate::node::{Node, blocking, lock};
 use crate::wire::{Entry, Point};
 use crate::{Error, Key, Result};
 
 /// How many rounds new bytes wait for more before upload, unless they are prioritized.
-const GATHER: u32 = 45;
+const UPLOAD_DELAY_ROUNDS: u32 = 45;
 /// The rounds until the archive is listed again, to find objects that it has lost or that a former leader has added.
-const RELIST: u32 = 6 * 3600;
+const RELIST_ROUNDS: u32 = 6 * 3600;
 /// A block with this many objects is compacted.
 const OBJECTS_MAX: usize = 16;
 
@@ -44,19 +44,22 @@ impl Node {
         let (mut plan, mut pause) = (None::<UploadPlan>, 0.25);
         loop {
             let leads = self.cluster.is_leader() && self.disk.is_caught_up();
-            plan.take_if(|plan| !leads || plan.listed.elapsed() > self.pace.round * RELIST);
+            plan.take_if(|plan| !leads || plan.listed.elapsed() > self.pace.round * RELIST_ROUNDS);
             let needed = {
-                let notes = lock(&archive.notes);
-                notes.needed.is_some() && !notes.adopted
+                let status = lock(&archive.status);
+                status.needed.is_some() && !status.adopted
             };
             let outcome = match &mut plan {
-                Some(plan) => self.carry_out(archive, plan).await,
+                Some(plan) => self.run_due_jobs(archive, plan).await,
                 None if leads || needed => self.adopt(archive).await.map(|new| plan = Some(new)),
                 None => Ok(()),
             };
             pause = if outcome.is_ok() { 0.25 } else { f64::min(pause * 2.0, 5.0) };
             let failed = plan.as_ref().and_then(|plan| plan.failed.values().next().cloned());
-            note(&mut lock(&archive.notes).upload_error, &outcome.and_then(|()| failed.map_or(Ok(()), Err)));
+            record_outcome(
+                &mut lock(&archive.status).upload_error,
+                &outcome.and_then(|()| failed.map_or(Ok(()), Err)),
+            );
             self.rest(pause).await;
         }
     }
@@ -78,7 +81,7 @@ impl Node {
             tokio::task::consume_budget().await;
         }
         self.work(|node| node.disk.sync()).await?;
-        lock(&archive.notes).adopted = true;
+        lock(&archive.status).adopted = true;
         Ok(UploadPlan {
             contents,
             listed: Instant::now(),
@@ -92,12 +95,12 @@ impl Node {
         let own = self.disk.state(key)?;
         // Skip a stream that the nodes have in full. If this node merely lags, it fetches the bytes from the other nodes.
         if own.end.offset >= end.offset
-            || (self.disk.is_caught_up() && self.look(key).await?.longest().end.offset >= end.offset)
+            || (self.disk.is_caught_up() && self.query_states(key).await?.longest().end.offset >= end.offset)
         {
             return Ok(());
         }
         if own.held() > 0 {
-            match self.confirm(archive, key, own).await {
+            match self.verify_archived(archive, key, own).await {
                 Err(Error::Conflict(why)) => {
                     tracing::error!(why, "the nodes' copy is kept");
                     return Ok(());
@@ -106,11 +109,11 @@ impl Node {
             }
         }
         let key = key.clone();
-        self.work(move |node| node.disk.leave(&key, end)).await
+        self.work(move |node| node.disk.evict_up_to(&key, end)).await
     }
 
     /// Adds changed streams to the plan, and returns the archived lengths that the catalog has wrong.
-    fn revise(&self, plan: &mut UploadPlan) -> Vec<(Key, u64)> {
+    fn update_plan(&self, plan: &mut UploadPlan) -> Vec<(Key, u64)> {
         let (now, mut corrections) = (Instant::now(), Vec::new());
         for Entry { key, state } in self.disk.changes(&mut plan.cursor) {
             let streams = &mut plan.contents.streams;
@@ -127,16 +130,16 @@ impl Node {
                 corrections.push((key.clone(), archived));
             }
             if archived < state.end.offset {
-                plan.due.entry(key).or_insert_with(|| now + self.pace.round * GATHER);
+                plan.due.entry(key).or_insert_with(|| now + self.pace.round * UPLOAD_DELAY_ROUNDS);
             }
         }
         corrections
     }
 
     /// Runs the uploads and deletions that are due. Fails if none of them succeeded.
-    async fn carry_out(self: &Arc<Self>, archive: &Archive, plan: &mut UploadPlan) -> Result<()> {
+    async fn run_due_jobs(self: &Arc<Self>, archive: &Archive, plan: &mut UploadPlan) -> Result<()> {
         loop {
-            let corrections = self.revise(plan);
+            let corrections = self.update_plan(plan);
             if !corrections.is_empty() {
                 self.work(move |node| {
                     corrections.iter().try_for_each(|(key, to)| node.disk.set_archived(key, *to))
@@ -149,10 +152,10 @@ impl Node {
             let tight = self.work(|node| Ok(node.disk.is_nearly_full(EVICTION_PERCENT))).await?;
             let jobs = choose(archive, plan, tight);
             let run = |(key, mut objects): (Key, Vec<Object>)| async move {
-                (self.bring_up(archive, &key, &mut objects).await, key, objects)
+                (self.sync_stream(archive, &key, &mut objects).await, key, objects)
             };
             let done: Vec<_> = stream::iter(jobs).map(run).buffer_unordered(8).collect().boxed().await;
-            let hopeless = done.iter().all(|(result, ..)| result.is_err());
+            let has_failed = done.iter().all(|(result, ..)| result.is_err());
             let (mut outcome, mut more) = (Ok(()), done.len() == JOBS_MAX);
             for (result, key, objects) in done {
                 plan.failed.remove(&key);
@@ -169,15 +172,15 @@ impl Node {
                     plan.contents.streams.insert(key, objects);
                 }
             }
-            if hopeless || !more {
-                return if hopeless { outcome } else { Ok(()) };
+            if has_failed || !more {
+                return if has_failed { outcome } else { Ok(()) };
             }
         }
     }
 
     /// Uploads the next object of a stream, or deletes the stream from the archive. Only one object is uploaded, so that a large
     /// stream delays no other. Returns true if nothing is left to do.
-    async fn bring_up(
+    async fn sync_stream(
         self: &Arc<Self>,
         archive: &Archive,
         key: &Key,
@@ -219,8 +222,9 @@ impl Node {
         let to = length.min(block + BLOCK);
         let inside = |object: &Object| object.start.offset >= block && object.end.offset <= to;
         let small: Vec<_> = objects.iter().copied().filter(inside).collect();
-        let joins = small.len() >= OBJECTS_MAX && small.iter().any(|object| object.start.offset == block);
-        let joined = if joins { self.fetch_all(key, block, to).await.ok() } else { None };
+        let should_compact =
+            small.len() >= OBJECTS_MAX && small.iter().any(|object| object.start.offset == block);
+        let joined = if should_compact { self.fetch_all(key, block, to).await.ok() } else { None };
         if let Some(joined) = joined {
             let object = archive.put(key, joined).await?;
             archive.get(key, object).await?;
@@ -244,10 +248,10 @@ const JOBS_MAX: usize = 64;
 /// The due streams that have waited longest, with their objects. With `tight`, the disk is nearly full and uploads are not
 /// delayed.
 fn choose(archive: &Archive, plan: &mut UploadPlan, tight: bool) -> Vec<(Key, Vec<Object>)> {
-    let (now, hurried) = (Instant::now(), lock(&archive.notes).hurried.clone());
+    let (now, prioritized) = (Instant::now(), lock(&archive.status).prioritized.clone());
     let mut first = BTreeSet::new();
     for (key, at) in &mut plan.due {
-        if (tight || hurried.contains_key(&key.scope)) && !plan.failed.contains_key(key) {
+        if (tight || prioritized.contains_key(&key.scope)) && !plan.failed.contains_key(key) {
             *at = now.min(*at);
         }
         if *at <= now && first.insert((*at, key)) && first.len() > JOBS_MAX {

@@ -46,13 +46,16 @@ impl Disk {
             return Ok(state);
         }
         let new = chunk.part(state.end.offset, u64::MAX);
-        if !self.passes(key, state, &mut table, new.start).map_err(|error| self.mark_damaged(key, error))? {
+        if !self
+            .matches_up_to(key, state, &mut table, new.start)
+            .map_err(|error| self.mark_damaged(key, error))?
+        {
             return Err(conflict(key));
         }
         if new.bytes.is_empty() {
             return Ok(state);
         }
-        self.check_room(key, new.bytes.len() as u64)?;
+        self.check_capacity(key, new.bytes.len() as u64)?;
         let added = self.add(key, state, &mut table, &new).map_err(|error| self.mark_damaged(key, error));
         let result =
             added.and_then(|(end, size, pieces)| self.update(key, |old| State { end, size, pieces, ..old }));
@@ -65,7 +68,13 @@ impl Disk {
     }
 
     /// Whether this node's copy has the same bytes before `point`, judged by the checksum in `point`.
-    fn passes(&self, key: &Key, state: State, table: &mut Option<Table>, point: Point) -> io::Result<bool> {
+    fn matches_up_to(
+        &self,
+        key: &Key,
+        state: State,
+        table: &mut Option<Table>,
+        point: Point,
+    ) -> io::Result<bool> {
         if state.held() == 0 || point.offset < state.base.offset {
             return Ok(point.offset < state.base.offset || point == state.end);
         }
@@ -149,7 +158,7 @@ impl Disk {
     }
 
     /// Evicts a stream that the archive has up to `end`, unless it has grown beyond that.
-    pub(crate) fn leave(&self, key: &Key, end: Point) -> Result<()> {
+    pub(crate) fn evict_up_to(&self, key: &Key, end: Point) -> Result<()> {
         let slot = self.slot(key);
         let mut table = lock(&slot);
         if self.state(key)?.end.offset <= end.offset {

@@ -164,19 +164,19 @@ impl Disk {
     }
 
     /// Fails if `more` bytes would exceed the size limit. Journals (the sessions' transcripts) may exceed it by an eighth.
-    pub(crate) fn check_room(&self, key: &Key, more: u64) -> Result<()> {
+    pub(crate) fn check_capacity(&self, key: &Key, more: u64) -> Result<()> {
         let (bytes, max) = (self.catalog().bytes, self.bytes_max);
         // The limit does not apply while catching up: the other nodes together may hold more than it allows, and a leader frees
         // no space before it is caught up.
         let whole = self.is_caught_up();
-        let favoured = key.file == JOURNAL || !whole;
-        if whole && bytes + more > max.saturating_add(if favoured { max / 8 } else { 0 }) {
+        let has_priority = key.file == JOURNAL || !whole;
+        if whole && bytes + more > max.saturating_add(if has_priority { max / 8 } else { 0 }) {
             return Err(Error::Full(format!(
                 "the store has {bytes} of at most {max} bytes and no room for {more} more; delete sessions, \
                  raise sessions.bytes_max or set sessions.archive"
             )));
         }
-        self.check_free(more, if favoured { 110 } else { 150 })
+        self.check_free(more, if has_priority { 110 } else { 150 })
     }
 
     /// Fails unless `percent` of `RESERVE` stay free after writing `more` bytes.
@@ -236,7 +236,7 @@ mod tests {
     fn the_file_system_bounds_a_store_without_a_bound() {
         let dir = tempfile::tempdir().unwrap();
         let disk = Disk::open(dir.path(), u64::MAX).unwrap();
-        let refusal = disk.check_room(&Key::new("a", 1, JOURNAL), 1 << 60);
+        let refusal = disk.check_capacity(&Key::new("a", 1, JOURNAL), 1 << 60);
         assert!(matches!(refusal, Err(Error::Full(why)) if why.contains("cluster's log")));
     }
 }

@@ -13,8 +13,8 @@ pub(super) fn words(text: &str) -> impl Iterator<Item = (usize, String)> {
     let mut letters = text.char_indices().peekable();
     std::iter::from_fn(move || {
         let (start, first) = letters.find(|(_, letter)| letter.is_alphanumeric())?;
-        let goes_on = |(_, next): &(usize, char)| next.is_alphanumeric() && !stands_alone(*next);
-        while !stands_alone(first) && letters.next_if(goes_on).is_some() {}
+        let continues_word = |(_, next): &(usize, char)| next.is_alphanumeric() && !stands_alone(*next);
+        while !stands_alone(first) && letters.next_if(continues_word).is_some() {}
         let mut word = text[start..letters.peek().map_or(text.len(), |(end, _)| *end)].to_lowercase();
         word.truncate(word.floor_char_boundary(WORD_MAX));
         Some((start, word))

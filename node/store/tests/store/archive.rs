@@ -20,7 +20,7 @@ async fn farm_with(voters: u64, archive: ArchiveConfig) -> Farm {
 /// Waits until the archive has everything. Works only with one or two voters, where each node has all acknowledged bytes.
 async fn archived(farm: &Farm) {
     let leader = farm.world().leader;
-    let scopes = settled!(farm.store(leader).scopes()).unwrap();
+    let scopes = retrying!(farm.store(leader).scopes()).unwrap();
     until!({
         scopes.iter().for_each(|scope| farm.store(leader).archive_soon(scope));
         let mut statuses = farm.voters().into_iter().map(|node| farm.store(node).status());
@@ -28,7 +28,7 @@ async fn archived(farm: &Farm) {
     });
 }
 
-fn complains(farm: &Farm, node: u64, words: &str) -> bool {
+fn reports_archive_error(farm: &Farm, node: u64, words: &str) -> bool {
     farm.store(node).status().archive_error.is_some_and(|why| why.contains(words))
 }
 
@@ -41,7 +41,7 @@ async fn a_cluster_is_restored_from_an_archive_that_goes_away_and_lists_in_pages
     for scope in scopes {
         farm.put(1, &journal(scope), 0, "first line\n").await;
     }
-    until!(complains(&farm, 2, "s3://bucket/some/prefix cannot be used"));
+    until!(reports_archive_error(&farm, 2, "s3://bucket/some/prefix cannot be used"));
     farm.stop(2).await;
     farm.wipe(2);
     farm.start(2);
@@ -51,23 +51,23 @@ async fn a_cluster_is_restored_from_an_archive_that_goes_away_and_lists_in_pages
     archived(&farm).await;
     farm.world().keys.push([8; 32]);
     farm.world().leader = 2;
-    settled!(farm.store(2).delete("e")).unwrap();
+    retrying!(farm.store(2).delete("e")).unwrap();
     farm.put(1, &blob("a"), 0, &pack).await;
     archived(&farm).await;
 
-    farm.raze().await;
+    farm.stop_and_wipe_all().await;
     server.away.send_replace(true);
     (1..=2).for_each(|node| farm.start(node));
-    until!(complains(&farm, 1, "cannot be used"));
+    until!(reports_archive_error(&farm, 1, "cannot be used"));
     assert_unavailable!(farm.store(1).scopes());
     assert_unavailable!(farm.store(1).secure(&journal("a")));
     assert_unavailable!(farm.store(1).search("line", 1));
     server.away.send_replace(false);
-    assert_eq!(settled!(farm.store(1).scopes()).unwrap(), scopes[..4]);
-    assert_eq!(settled!(farm.store(1).list("e")), Err(Error::Deleted));
-    assert_eq!(settled!(farm.store(1).secure(&blob("a"))), Ok(4_300_000));
+    assert_eq!(retrying!(farm.store(1).scopes()).unwrap(), scopes[..4]);
+    assert_eq!(retrying!(farm.store(1).list("e")), Err(Error::Deleted));
+    assert_eq!(retrying!(farm.store(1).secure(&blob("a"))), Ok(4_300_000));
     assert!(farm.get(1, &blob("a")).await == pack);
-    assert!(matches!(settled!(farm.store(1).append(&journal("a"), 0, "x".into())), Err(Error::Conflict(_))));
+    assert!(matches!(retrying!(farm.store(1).append(&journal("a"), 0, "x".into())), Err(Error::Conflict(_))));
     farm.put(1, &journal("a"), 6, "line\nsecond\n").await;
     assert_eq!(farm.get(2, &journal("a")).await, b"first line\nsecond\n");
     until!(farm.found_in(1, "line").await == scopes[..4] && farm.found_in(2, "second").await == ["a"]);
@@ -75,12 +75,12 @@ async fn a_cluster_is_restored_from_an_archive_that_goes_away_and_lists_in_pages
 }
 
 #[tokio::test]
-async fn a_refused_key_is_told_and_nothing_is_dropped() {
+async fn a_refused_key_is_reported_and_nothing_is_evicted() {
     let (server, mut farm) = (Server::rclone().await, Farm::plan(1));
     (farm.archive, farm.bytes_max) = (Some(server.config("another-made-up-secret")), 10_000);
     let (mut farm, bytes) = (farm.running().await, noise(1, 9000));
     farm.put(1, &blob("a"), 0, &bytes).await;
-    until!(complains(&farm, 1, "refuses the login"));
+    until!(reports_archive_error(&farm, 1, "refuses the login"));
     assert!(!format!("{:?} {:?}", farm.store(1).status(), farm.archive).contains("made-up"));
     assert_eq!(farm.held(1, &blob("a")).unwrap(), bytes);
     farm.stop(1).await;
@@ -88,7 +88,7 @@ async fn a_refused_key_is_told_and_nothing_is_dropped() {
     farm.start(1);
     until!(farm.store(1).status().bytes == 0);
     assert_eq!(farm.get(1, &blob("a")).await, bytes);
-    settled!(farm.store(1).delete("a")).unwrap();
+    retrying!(farm.store(1).delete("a")).unwrap();
     let data = server.home.path().join("data");
     until!(files(&data) == [data.join("bucket/some/prefix/deleted/s-a/gone")]);
 }
@@ -104,9 +104,9 @@ async fn s3_the_archive_remembers_a_deletion_that_all_nodes_have_forgotten() {
     assert!(!mentions(dir.path(), "plain words"));
     let object = files(&dir.path().join("streams/s-a")).remove(0);
     let bytes = std::fs::read(&object).unwrap();
-    settled!(farm.store(1).delete("a")).unwrap();
+    retrying!(farm.store(1).delete("a")).unwrap();
     until!(!dir.path().join("streams/s-a").exists());
-    farm.raze().await;
+    farm.stop_and_wipe_all().await;
     // Put the object back, as a delayed upload of a former leader would.
     until!(
         std::fs::create_dir_all(object.parent().unwrap())
@@ -114,7 +114,7 @@ async fn s3_the_archive_remembers_a_deletion_that_all_nodes_have_forgotten() {
             .is_ok()
     );
     farm.start(1);
-    assert_eq!(settled!(farm.store(1).scopes()).unwrap(), ["ab"]);
+    assert_eq!(retrying!(farm.store(1).scopes()).unwrap(), ["ab"]);
     until!(!object.exists());
 }
 
@@ -128,13 +128,13 @@ async fn s5_small_objects_are_joined_and_need_their_key_and_directory() {
         archived(&farm).await;
     }
     assert_eq!(files(&dir).len(), 3);
-    farm.raze().await;
+    farm.stop_and_wipe_all().await;
     std::fs::rename(&dir, &elsewhere).unwrap();
     farm.world().keys = vec![[9; 32]];
     farm.start(1);
     assert_unavailable!(farm.store(1).scopes());
     std::fs::rename(&elsewhere, &dir).unwrap();
-    let refusal = settled!(farm.store(1).read(&blob("a"), 0, 9)).unwrap_err();
+    let refusal = retrying!(farm.store(1).read(&blob("a"), 0, 9)).unwrap_err();
     assert!(refusal.to_string().contains("needs a key"), "{refusal}");
     farm.world().keys.insert(0, [7; 32]);
     assert_eq!(farm.get(1, &blob("a")).await, [b'x'; 19]);

@@ -4,8 +4,8 @@
 use crate::farm::{Farm, blob, edit, files, noise};
 
 #[tokio::test]
-async fn torn_tails_cost_nothing() {
-    let (mut farm, key) = (Farm::plan(1).still().await, blob("a"));
+async fn half_written_appends_lose_no_data() {
+    let (mut farm, key) = (Farm::plan(1).without_loops().await, blob("a"));
     for offset in [0, 3] {
         farm.put(1, &key, offset, "abc").await;
         farm.stop(1).await;
@@ -20,7 +20,7 @@ async fn torn_tails_cost_nothing() {
 
 #[tokio::test]
 async fn a_damaged_or_lost_ledger_is_made_again_from_the_files() {
-    let (mut farm, key) = (Farm::plan(1).still().await, blob("a"));
+    let (mut farm, key) = (Farm::plan(1).without_loops().await, blob("a"));
     farm.put(1, &key, 0, "abc").await;
     for lost in [false, true] {
         farm.stop(1).await;
@@ -36,8 +36,8 @@ async fn a_damaged_or_lost_ledger_is_made_again_from_the_files() {
 }
 
 #[tokio::test]
-async fn copies_that_nobody_reads_mend_each_other() {
-    let (mut farm, key, bytes) = (Farm::plan(2).still().await, blob("a"), noise(1, 2000));
+async fn damaged_copies_are_repaired_without_being_read() {
+    let (mut farm, key, bytes) = (Farm::plan(2).without_loops().await, blob("a"), noise(1, 2000));
     farm.put(1, &key, 0, &bytes[..1000]).await;
     farm.put(1, &key, 1000, &bytes[1000..]).await;
     for (node, place) in [(1, 500), (2, 1500)] {
@@ -50,7 +50,7 @@ async fn copies_that_nobody_reads_mend_each_other() {
 
 #[tokio::test]
 async fn a_stream_is_cut_only_when_all_have_said_that_they_lack_it() {
-    let (mut farm, key, bytes) = (Farm::plan(3).still().await, blob("a"), noise(1, 2000));
+    let (mut farm, key, bytes) = (Farm::plan(3).without_loops().await, blob("a"), noise(1, 2000));
     farm.stop(3).await;
     farm.put(1, &key, 0, &bytes[..1000]).await;
     farm.put(1, &key, 1000, &bytes[1000..]).await;
@@ -59,22 +59,22 @@ async fn a_stream_is_cut_only_when_all_have_said_that_they_lack_it() {
         farm.start(node);
     }
     assert_unavailable!(farm.store(1).read(&key, 1000, 9));
-    assert_eq!(settled!(farm.store(1).list("a")).unwrap()[0].length, 2000);
+    assert_eq!(retrying!(farm.store(1).list("a")).unwrap()[0].length, 2000);
     farm.start(3);
     until!(farm.store(1).secure(&key).await == Ok(1000));
     farm.put(1, &key, 1000, &bytes[1000..]).await;
     assert_eq!(farm.get(2, &key).await, bytes);
-    settled!(farm.store(1).discard(&key)).unwrap();
+    retrying!(farm.store(1).discard(&key)).unwrap();
     until!((1..=3).all(|node| files(&farm.dir(node).join("streams")).is_empty()));
 }
 
 #[tokio::test]
 async fn the_ledger_does_not_grow_with_appends() {
-    let (mut farm, key) = (Farm::plan(1).still().await, blob("a"));
+    let (mut farm, key) = (Farm::plan(1).without_loops().await, blob("a"));
     for offset in 0..220 {
         farm.put(1, &key, offset, "x").await;
     }
-    settled!(farm.store(1).delete("b")).unwrap();
+    retrying!(farm.store(1).delete("b")).unwrap();
     farm.start(1);
     until!(farm.dir(1).join("ledger").metadata().unwrap().len() < 1000);
     farm.put(1, &key, 220, "x").await;

@@ -17,9 +17,9 @@ pub(crate) fn is_long() -> bool {
 
 /// A seeded pseudo-random number generator.
 #[derive(Default)]
-pub(crate) struct Dice(pub u64);
+pub(crate) struct Rng(pub u64);
 
-impl Dice {
+impl Rng {
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -29,9 +29,9 @@ impl Dice {
 
 /// Pseudo-random bytes, which do not compress.
 pub(crate) fn noise(seed: u64, length: usize) -> Vec<u8> {
-    let (mut dice, mut bytes) = (Dice(seed), Vec::new());
+    let (mut rng, mut bytes) = (Rng(seed), Vec::new());
     while bytes.len() < length {
-        bytes.extend_from_slice(&dice.below(u64::MAX).to_le_bytes());
+        bytes.extend_from_slice(&rng.below(u64::MAX).to_le_bytes());
     }
     bytes.truncate(length);
     bytes
@@ -73,7 +73,7 @@ pub(crate) struct World {
     pub frozen: BTreeSet<u64>,
     /// Percent of requests, and of answers, that get lost.
     pub loss: u64,
-    pub dice: Dice,
+    pub rng: Rng,
     pub calls: usize,
     pub bytes: usize,
 }
@@ -102,7 +102,7 @@ impl Cluster for Member {
         if world.frozen.contains(&node) {
             return std::future::pending().boxed();
         }
-        let [arrives, returns] = [(); 2].map(|()| world.dice.below(100) >= world.loss);
+        let [arrives, returns] = [(); 2].map(|()| world.rng.below(100) >= world.loss);
         let store =
             world.stores.get(&node).filter(|_| arrives && world.stores.contains_key(&self.0)).cloned();
         async move {
@@ -154,15 +154,15 @@ impl Farm {
     }
 
     /// Opens and initialises all stores without starting their loops, so nothing is repaired in the background.
-    pub(crate) async fn still(self) -> Self {
+    pub(crate) async fn without_loops(self) -> Self {
         self.voters().into_iter().for_each(|node| self.open(node));
-        settled!(self.store(1).found()).unwrap();
+        retrying!(self.store(1).found()).unwrap();
         self.whole().await;
         self
     }
 
     pub(crate) async fn running(self) -> Self {
-        let mut farm = self.still().await;
+        let mut farm = self.without_loops().await;
         farm.voters().into_iter().for_each(|node| farm.start(node));
         farm
     }
@@ -220,7 +220,7 @@ impl Farm {
     }
 
     /// Stops all nodes and deletes their files.
-    pub(crate) async fn raze(&mut self) {
+    pub(crate) async fn stop_and_wipe_all(&mut self) {
         for node in self.voters() {
             self.stop(node).await;
             self.wipe(node);
@@ -234,7 +234,7 @@ impl Farm {
     pub(crate) async fn put(&self, node: u64, key: &Key, mut offset: u64, bytes: impl AsRef<[u8]>) -> u64 {
         for chunk in bytes.as_ref().chunks(CHUNK_MAX) {
             let length =
-                settled!(self.store(node).append(key, offset, Bytes::copy_from_slice(chunk))).unwrap();
+                retrying!(self.store(node).append(key, offset, Bytes::copy_from_slice(chunk))).unwrap();
             offset += chunk.len() as u64;
             assert!(length >= offset, "{key} has {length} of {offset}");
         }
@@ -244,7 +244,7 @@ impl Farm {
     pub(crate) async fn get(&self, node: u64, key: &Key) -> Vec<u8> {
         let mut bytes = Vec::new();
         loop {
-            let chunk = settled!(self.store(node).read(key, bytes.len() as u64, usize::MAX)).unwrap();
+            let chunk = retrying!(self.store(node).read(key, bytes.len() as u64, usize::MAX)).unwrap();
             assert!(chunk.len() <= CHUNK_MAX);
             if chunk.is_empty() {
                 return bytes;
@@ -275,7 +275,7 @@ impl Farm {
     }
 
     pub(crate) async fn found_in(&self, node: u64, words: &str) -> Vec<String> {
-        let hits = settled!(self.store(node).search(words, 1000)).unwrap();
+        let hits = retrying!(self.store(node).search(words, 1000)).unwrap();
         let mut scopes: Vec<_> = hits.into_iter().map(|hit| hit.scope).collect();
         scopes.sort();
         scopes

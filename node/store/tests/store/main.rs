@@ -17,7 +17,7 @@ macro_rules! until {
 }
 
 /// Repeats an operation while it is unavailable, as callers do: test stores have short timeouts.
-macro_rules! settled {
+macro_rules! retrying {
     ($operation:expr) => {{
         let began = std::time::Instant::now();
         loop {

@@ -9,24 +9,24 @@ use bytes::Bytes;
 use stratavore_store::{Error, Key};
 
 use crate::archive::in_directory;
-use crate::farm::{Dice, Farm, World, blob, edit, files, is_long, journal, noise};
+use crate::farm::{Farm, Rng, World, blob, edit, files, is_long, journal, noise};
 
 /// Runs one writer. Returns the bytes that were acknowledged, or `None` after an acknowledged deletion.
 async fn write(world: Arc<Mutex<World>>, key: Key, seed: u64, done: Arc<AtomicBool>) -> Option<Bytes> {
-    let (bytes, mut dice, mut acknowledged) = (Bytes::from(noise(seed, 200_000)), Dice(seed), 0_usize);
-    let doomed = seed.is_multiple_of(7);
-    while doomed || acknowledged == 0 || !done.load(SeqCst) {
-        tokio::time::sleep(Duration::from_millis(dice.below(150))).await;
-        let Some(store) = world.lock().unwrap().stores.get(&(1 + dice.below(3))).cloned() else { continue };
-        if doomed && acknowledged > 3000 {
+    let (bytes, mut rng, mut acknowledged) = (Bytes::from(noise(seed, 200_000)), Rng(seed), 0_usize);
+    let will_delete = seed.is_multiple_of(7);
+    while will_delete || acknowledged == 0 || !done.load(SeqCst) {
+        tokio::time::sleep(Duration::from_millis(rng.below(150))).await;
+        let Some(store) = world.lock().unwrap().stores.get(&(1 + rng.below(3))).cloned() else { continue };
+        if will_delete && acknowledged > 3000 {
             match store.delete(&key.scope).await {
                 Ok(()) => return None,
                 Err(_) => continue,
             }
         }
-        let from = acknowledged.saturating_sub((dice.below(2) * dice.below(2000)) as usize);
-        let to = bytes.len().min(acknowledged + dice.below(1000) as usize);
-        let outcome = match dice.below(6) {
+        let from = acknowledged.saturating_sub((rng.below(2) * rng.below(2000)) as usize);
+        let to = bytes.len().min(acknowledged + rng.below(1000) as usize);
+        let outcome = match rng.below(6) {
             0 => store.secure(&key).await,
             1 => store.read(&key, from as u64, 5000).await.map(|read| {
                 assert!(
@@ -53,21 +53,21 @@ async fn write(world: Arc<Mutex<World>>, key: Key, seed: u64, done: Arc<AtomicBo
 
 /// Injects one fault and waits for recovery. Only one disk is damaged at a time, since a majority of two copies tolerates no
 /// more.
-async fn strike(farm: &mut Farm, dice: &mut Dice, keys: &[Key], kind: u64) {
-    let node = 1 + dice.below(3);
-    let key = &keys[dice.below(keys.len() as u64) as usize];
+async fn inject_fault(farm: &mut Farm, rng: &mut Rng, keys: &[Key], kind: u64) {
+    let node = 1 + rng.below(3);
+    let key = &keys[rng.below(keys.len() as u64) as usize];
     let (file, ledger) = (farm.file(node, key), farm.dir(node).join("ledger"));
-    farm.world().loss = dice.below(15);
-    farm.world().leader = 1 + dice.below(3);
+    farm.world().loss = rng.below(15);
+    farm.world().leader = 1 + rng.below(3);
     if kind == 0 {
         farm.wipe(node);
         until!(std::fs::read_to_string(&ledger).is_ok_and(|text| text.contains("whole")));
         return farm.whole().await;
     }
     farm.stop(node).await;
-    farm.rounds(dice.below(6) as u32).await;
+    farm.rounds(rng.below(6) as u32).await;
     let flip = |bytes: &mut Vec<u8>| {
-        let place = dice.below(bytes.len().max(1) as u64) as usize;
+        let place = rng.below(bytes.len().max(1) as u64) as usize;
         bytes.iter_mut().skip(place).take(1).for_each(|byte| *byte ^= 0x40);
     };
     match kind {
@@ -96,22 +96,22 @@ async fn strike(farm: &mut Farm, dice: &mut Dice, keys: &[Key], kind: u64) {
     farm.whole().await;
 }
 
-async fn storm(seed: u64, strikes: u64) {
+async fn run_with_faults(seed: u64, faults: u64) {
     println!("STRATAVORE_SEED={seed}");
-    let (archive, mut farm, mut dice) = (tempfile::tempdir().unwrap(), Farm::plan(3).in_memory(), Dice(seed));
+    let (archive, mut farm, mut rng) = (tempfile::tempdir().unwrap(), Farm::plan(3).in_memory(), Rng(seed));
     if seed.is_multiple_of(2) {
         (farm.archive, farm.bytes_max) = (Some(in_directory(archive.path())), 150_000);
     }
-    farm.world().dice = Dice(seed);
+    farm.world().rng = Rng(seed);
     let (mut farm, done) = (farm.running().await, Arc::new(AtomicBool::new(false)));
     let keys: Vec<_> = (0..20).map(|number| [blob, journal][number % 2](&format!("s{number}"))).collect();
     let spawn =
         |(key, seed): (&Key, u64)| tokio::spawn(write(farm.world.clone(), key.clone(), seed, done.clone()));
     let writers: Vec<_> = keys.iter().zip(seed * 100..).map(spawn).collect();
-    for number in 0..strikes {
+    for number in 0..faults {
         farm.rounds(4).await;
-        let kind = if number < 6 { (seed + number) % 6 } else { dice.below(6) };
-        strike(&mut farm, &mut dice, &keys, kind).await;
+        let kind = if number < 6 { (seed + number) % 6 } else { rng.below(6) };
+        inject_fault(&mut farm, &mut rng, &keys, kind).await;
     }
     done.store(true, SeqCst);
     farm.world().loss = 0;
@@ -130,9 +130,9 @@ async fn storm(seed: u64, strikes: u64) {
 
 #[tokio::test]
 async fn nothing_acknowledged_is_lost() {
-    let (seeds, strikes) = if is_long() { (1..=6, 24) } else { (2..=2, 6) };
+    let (seeds, faults) = if is_long() { (1..=6, 24) } else { (2..=2, 6) };
     let chosen = std::env::var("STRATAVORE_SEED").ok().map(|seed| seed.parse().unwrap());
     for seed in chosen.map_or(seeds, |seed| seed..=seed) {
-        storm(seed, strikes).await;
+        run_with_faults(seed, faults).await;
     }
 }

@@ -7,8 +7,8 @@ use stratavore_store::{Error, Stream};
 use crate::farm::{Farm, blob, files, journal, noise};
 
 /// Nodes 1 and 2 have a line; node 3 counts as caught up but has not received it.
-async fn with_a_laggard() -> Farm {
-    let mut farm = Farm::plan(3).still().await;
+async fn with_a_lagging_node() -> Farm {
+    let mut farm = Farm::plan(3).without_loops().await;
     farm.stop(3).await;
     farm.put(1, &journal("a"), 0, "line\n").await;
     farm.open(3);
@@ -16,40 +16,40 @@ async fn with_a_laggard() -> Farm {
 }
 
 #[tokio::test]
-async fn s3_who_was_away_brings_nothing_back() {
+async fn s3_a_node_that_missed_a_deletion_does_not_undo_it() {
     let mut farm = Farm::plan(3).running().await;
     for key in [journal("a"), journal("b"), blob("b")] {
         farm.put(1, &key, 0, "#line\n").await;
         farm.holds(3, &key, "#line\n").await;
     }
     farm.stop(3).await;
-    settled!(farm.store(1).delete("a")).unwrap();
-    settled!(farm.store(1).discard(&blob("b"))).unwrap();
+    retrying!(farm.store(1).delete("a")).unwrap();
+    retrying!(farm.store(1).discard(&blob("b"))).unwrap();
     farm.stop(1).await;
     farm.stop(2).await;
     farm.start(2);
     farm.open(3);
     let store = farm.store(3);
     assert!(!store.is_deleted("a"));
-    assert_eq!(settled!(store.scopes()).unwrap(), ["b"]);
-    assert_eq!(settled!(store.list("a")), Err(Error::Deleted));
-    assert_eq!(settled!(store.list("b")).unwrap(), [Stream { key: journal("b"), length: 6 }]);
+    assert_eq!(retrying!(store.scopes()).unwrap(), ["b"]);
+    assert_eq!(retrying!(store.list("a")), Err(Error::Deleted));
+    assert_eq!(retrying!(store.list("b")).unwrap(), [Stream { key: journal("b"), length: 6 }]);
     for key in [journal("a"), blob("a"), blob("b")] {
-        assert_eq!(settled!(store.read(&key, 0, 9)), Err(Error::Deleted));
-        assert_eq!(settled!(store.secure(&key)), Err(Error::Deleted));
-        assert_eq!(settled!(store.append(&key, 0, "#".into())), Err(Error::Deleted));
+        assert_eq!(retrying!(store.read(&key, 0, 9)), Err(Error::Deleted));
+        assert_eq!(retrying!(store.secure(&key)), Err(Error::Deleted));
+        assert_eq!(retrying!(store.append(&key, 0, "#".into())), Err(Error::Deleted));
     }
     for node in 1..=3 {
         farm.start(node);
         until!(files(&farm.dir(node).join("streams")) == [farm.file(node, &journal("b"))]);
         assert!(farm.store(node).is_deleted("a") && !farm.store(node).is_deleted("b"));
     }
-    settled!(store.delete("a")).unwrap();
+    retrying!(store.delete("a")).unwrap();
 }
 
 #[tokio::test]
 async fn s3_what_all_others_lack_is_not_deleted() {
-    let mut farm = with_a_laggard().await;
+    let mut farm = with_a_lagging_node().await;
     for node in [2, 3] {
         farm.stop(node).await;
         farm.wipe(node);
@@ -60,7 +60,7 @@ async fn s3_what_all_others_lack_is_not_deleted() {
 
 #[tokio::test]
 async fn s4_a_minority_acknowledges_nothing() {
-    let mut farm = Farm::plan(3).still().await;
+    let mut farm = Farm::plan(3).without_loops().await;
     farm.stop(2).await;
     farm.stop(3).await;
     assert_unavailable!(farm.store(1).append(&journal("a"), 0, "line\n".into()));
@@ -70,19 +70,19 @@ async fn s4_a_minority_acknowledges_nothing() {
 
 #[tokio::test]
 async fn s4_reading_asks_a_majority_and_secure_writes_back() {
-    let mut farm = with_a_laggard().await;
+    let mut farm = with_a_lagging_node().await;
     farm.stop(1).await;
     assert_eq!(farm.get(3, &journal("a")).await, b"line\n");
-    assert_eq!(settled!(farm.store(3).list("a")).unwrap()[0].length, 5);
+    assert_eq!(retrying!(farm.store(3).list("a")).unwrap()[0].length, 5);
     assert_eq!(farm.held(3, &journal("a")), None);
-    assert_eq!(settled!(farm.store(3).secure(&journal("a"))), Ok(5));
+    assert_eq!(retrying!(farm.store(3).secure(&journal("a"))), Ok(5));
     assert_eq!(farm.held(3, &journal("a")).unwrap(), b"line\n");
 }
 
 #[tokio::test]
 async fn s4_an_emptied_node_counts_only_after_catching_up() {
     for while_running in [false, true] {
-        let mut farm = with_a_laggard().await;
+        let mut farm = with_a_lagging_node().await;
         farm.stop(2).await;
         if !while_running {
             farm.stop(1).await;
@@ -125,9 +125,9 @@ async fn s4_one_voter_grows_to_three_and_learners_are_not_whole() {
 }
 
 #[tokio::test]
-async fn s4_those_who_stay_get_everything_first() {
-    let farm = with_a_laggard().await;
-    settled!(farm.store(1).hand_over(&[3])).unwrap();
+async fn s4_remaining_voters_get_all_data_before_others_are_removed() {
+    let farm = with_a_lagging_node().await;
+    retrying!(farm.store(1).hand_over(&[3])).unwrap();
     farm.world().voters = vec![vec![3]];
     assert_eq!(farm.get(3, &journal("a")).await, b"line\n");
 }
@@ -137,23 +137,23 @@ async fn s4_a_first_use_with_a_node_down_needs_founding() {
     let mut farm = Farm::plan(3);
     (1..=2).for_each(|node| farm.start(node));
     assert_unavailable!(farm.store(1).scopes());
-    settled!(farm.store(2).found()).unwrap();
+    retrying!(farm.store(2).found()).unwrap();
     farm.put(1, &blob("a"), 0, "x").await;
     farm.start(3);
     farm.whole().await;
 }
 
 #[tokio::test]
-async fn s5_a_piece_sent_again_may_be_longer_but_not_other() {
-    let mut farm = with_a_laggard().await;
+async fn s5_a_repeated_append_may_be_longer_but_not_different() {
+    let mut farm = with_a_lagging_node().await;
     let (store, key) = (farm.store(3), journal("a"));
-    assert!(matches!(settled!(store.append(&key, 0, "lime\nmore".into())), Err(Error::Conflict(_))));
+    assert!(matches!(retrying!(store.append(&key, 0, "lime\nmore".into())), Err(Error::Conflict(_))));
     assert_eq!(farm.held(3, &key), None);
     farm.stop(1).await;
-    assert_eq!(settled!(store.append(&key, 0, "line\nmo".into())), Ok(7));
-    assert_eq!(settled!(store.append(&key, 1, "in".into())), Ok(7));
-    assert_eq!(settled!(store.append(&key, 6, "ore".into())), Ok(9));
-    assert_eq!(settled!(store.append(&key, 10, "gap".into())), Ok(9));
+    assert_eq!(retrying!(store.append(&key, 0, "line\nmo".into())), Ok(7));
+    assert_eq!(retrying!(store.append(&key, 1, "in".into())), Ok(7));
+    assert_eq!(retrying!(store.append(&key, 6, "ore".into())), Ok(9));
+    assert_eq!(retrying!(store.append(&key, 10, "gap".into())), Ok(9));
     assert_eq!(farm.get(2, &key).await, b"line\nmore");
 }
 
@@ -183,7 +183,7 @@ async fn s5_joined_pieces_are_neither_missed_nor_fetched_for_ever() {
 
 #[tokio::test]
 async fn s5_other_bytes_of_the_same_length_yield_to_the_majority() {
-    let mut farm = with_a_laggard().await;
+    let mut farm = with_a_lagging_node().await;
     farm.world().voters = vec![vec![3]];
     farm.put(3, &journal("a"), 0, "lime\n").await;
     farm.world().voters = vec![vec![1, 2, 3]];
@@ -195,7 +195,7 @@ async fn s5_other_bytes_of_the_same_length_yield_to_the_majority() {
 
 #[tokio::test]
 async fn s4_a_new_node_catches_up_beyond_its_bound() {
-    let mut farm = Farm::plan(2).still().await;
+    let mut farm = Farm::plan(2).without_loops().await;
     farm.put(1, &blob("a"), 0, noise(1, 5000)).await;
     farm.stop(2).await;
     farm.wipe(2);

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use stratavore_store::{Key, Pace};
 
-use crate::farm::{Dice, Farm, blob, edit, files, is_long, journal, mentions};
+use crate::farm::{Farm, Rng, blob, edit, files, is_long, journal, mentions};
 
 #[tokio::test]
 async fn all_words_must_be_in_one_whole_line() {
@@ -28,19 +28,19 @@ async fn all_words_must_be_in_one_whole_line() {
 
 #[tokio::test]
 async fn s3_deleted_words_leave_the_files_of_the_index() {
-    let mut farm = Farm::plan(1).still().await;
+    let mut farm = Farm::plan(1).without_loops().await;
     for (scope, line) in [("a", "qzjxkvwpy\n"), ("b", "mfgbhucdt\n"), ("c", "stays\n")] {
         farm.put(1, &journal(scope), 0, line).await;
     }
     farm.start(1);
     until!(farm.found_in(1, "stays").await == ["c"]);
     assert!(["qzjxkvwpy", "mfgbhucdt"].iter().all(|word| mentions(&farm.dir(1).join("index"), word)));
-    settled!(farm.store(1).delete("a")).unwrap();
+    retrying!(farm.store(1).delete("a")).unwrap();
     assert!(farm.found_in(1, "qzjxkvwpy").await.is_empty());
     until!(!mentions(&farm.dir(1), "qzjxkvwpy"));
     farm.stop(1).await;
     farm.open(1);
-    settled!(farm.store(1).discard(&journal("b"))).unwrap();
+    retrying!(farm.store(1).discard(&journal("b"))).unwrap();
     farm.start(1);
     until!(!mentions(&farm.dir(1), "mfgbhucdt"));
     assert_eq!(farm.found_in(1, "stays").await, ["c"]);
@@ -68,15 +68,15 @@ async fn the_index_goes_on_after_a_restart_and_is_rebuilt_after_damage() {
 async fn many_lines_at_the_real_pace() {
     let mut farm = Farm::plan(1);
     farm.pace = Pace::default();
-    let (farm, mut dice) = (farm.running().await, Dice(1));
+    let (farm, mut rng) = (farm.running().await, Rng(1));
     let lines = if is_long() { 10_000 } else { 10 };
     for scope in 0..100 {
         let line = |_| {
             format!(
                 "the test w{} of v{} has failed in u{}\n",
-                dice.below(10),
-                dice.below(1000),
-                dice.below(99_999)
+                rng.below(10),
+                rng.below(1000),
+                rng.below(99_999)
             )
         };
         farm.put(1, &journal(&format!("s{scope}")), 0, (0..lines).map(line).collect::<String>() + "last\n")

@@ -58,15 +58,19 @@ impl Server {
             .stderr(std::fs::File::create(&log).unwrap())
             .spawn()
             .unwrap_or_else(|error| panic!("cannot start {program}: {error}; run deploy/archives.sh"));
-        let door = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let server =
-            Self { child, home, away: watch::Sender::new(false), port: door.local_addr().unwrap().port() };
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let server = Self {
+            child,
+            home,
+            away: watch::Sender::new(false),
+            port: listener.local_addr().unwrap().port(),
+        };
         let port = || -> Option<u16> {
             let log = std::fs::read_to_string(&log).ok()?;
             log.split_once("http://127.0.0.1:")?.1.split_once(|c: char| !c.is_ascii_digit())?.0.parse().ok()
         };
         until!(port().is_some());
-        tokio::spawn(relay(door, port().unwrap(), server.away.subscribe()));
+        tokio::spawn(relay(listener, port().unwrap(), server.away.subscribe()));
         server
     }
 
@@ -86,8 +90,8 @@ impl Server {
     }
 }
 
-async fn relay(door: TcpListener, port: u16, away: watch::Receiver<bool>) {
-    while let Ok((mut outer, _)) = door.accept().await {
+async fn relay(listener: TcpListener, port: u16, away: watch::Receiver<bool>) {
+    while let Ok((mut outer, _)) = listener.accept().await {
         let mut away = away.clone();
         tokio::spawn(async move {
             let Ok(mut inner) = TcpStream::connect(("127.0.0.1", port)).await else { return };

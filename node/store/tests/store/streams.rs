@@ -24,7 +24,7 @@ async fn an_unused_store_makes_no_file_and_no_call() {
 
 #[tokio::test]
 async fn odd_names_work_and_bad_input_is_refused() {
-    let farm = Farm::plan(1).still().await;
+    let farm = Farm::plan(1).without_loops().await;
     let (store, long) = (farm.store(1), "x".repeat(128));
     for name in ["", "a/b", "ä", "a b", &format!("{long}x")] {
         assert!(matches!(store.delete(name).await, Err(Error::Invalid(_))));
@@ -38,14 +38,14 @@ async fn odd_names_work_and_bad_input_is_refused() {
     for name in [".", "..", &long] {
         let key = Key::new(name, u64::MAX, name);
         farm.put(1, &key, 0, "abc").await;
-        assert_eq!(settled!(store.read(&key, 1, 1)).unwrap(), "b");
-        assert_eq!(settled!(store.read(&key, u64::MAX, 1)).unwrap(), "");
-        assert_eq!(settled!(store.append(&key, u64::MAX, "x".into())), Ok(3));
+        assert_eq!(retrying!(store.read(&key, 1, 1)).unwrap(), "b");
+        assert_eq!(retrying!(store.read(&key, u64::MAX, 1)).unwrap(), "");
+        assert_eq!(retrying!(store.append(&key, u64::MAX, "x".into())), Ok(3));
     }
     for message in [&b""[..], b"\x02", b"\x01\xff", b"\x01\x08\x63"] {
         assert!(String::from_utf8_lossy(&store.answer(message.into()).await).contains("not understood"));
     }
-    assert_eq!(settled!(store.scopes()).unwrap(), [".", "..", &long]);
+    assert_eq!(retrying!(store.scopes()).unwrap(), [".", "..", &long]);
 }
 
 #[tokio::test]
@@ -53,7 +53,7 @@ async fn futures_are_small_and_can_be_sent() {
     fn check(future: impl Future + Send) {
         assert!(size_of_val(&future) <= 1024, "{}", size_of_val(&future));
     }
-    let (farm, key) = (Farm::plan(1).still().await, blob("a"));
+    let (farm, key) = (Farm::plan(1).without_loops().await, blob("a"));
     let store = farm.store(1);
     check(store.run());
     check(store.answer(Bytes::new()));
@@ -86,22 +86,22 @@ async fn a_frozen_node_holds_nothing_up() {
 async fn blobs_are_refused_before_journals_and_deleting_makes_room() {
     let mut farm = Farm::plan(1);
     farm.bytes_max = 80_000;
-    let farm = farm.still().await;
+    let farm = farm.without_loops().await;
     let (store, more) = (farm.store(1), Bytes::from(noise(2, 6000)));
     farm.put(1, &blob("a"), 0, noise(1, 79_000)).await;
-    let refusal = settled!(store.append(&blob("b"), 0, more.clone()));
+    let refusal = retrying!(store.append(&blob("b"), 0, more.clone()));
     assert!(matches!(refusal, Err(Error::Full(why)) if why.contains("sessions.bytes_max")));
     farm.put(1, &journal("b"), 0, &more).await;
-    assert!(matches!(settled!(store.append(&journal("b"), 6000, more.clone())), Err(Error::Full(_))));
-    assert_eq!(settled!(store.secure(&blob("a"))), Ok(79_000));
-    settled!(store.delete("a")).unwrap();
+    assert!(matches!(retrying!(store.append(&journal("b"), 6000, more.clone())), Err(Error::Full(_))));
+    assert_eq!(retrying!(store.secure(&blob("a"))), Ok(79_000));
+    retrying!(store.delete("a")).unwrap();
     farm.put(1, &blob("b"), 0, &more).await;
 }
 
 #[tokio::test]
 async fn many_streams_come_in_pages_and_cost_nothing_at_rest() {
     let count = if is_long() { 2500 } else { 1010 };
-    let mut farm = Farm::plan(1).in_memory().still().await;
+    let mut farm = Farm::plan(1).in_memory().without_loops().await;
     let keys = (0..count).flat_map(|number| [blob(&format!("s{number}")), Key::new("big", number, "pack")]);
     let shared = &farm;
     let put = |key| async move { assert_eq!(shared.put(1, &key, 0, "x").await, 1) };
@@ -115,8 +115,8 @@ async fn many_streams_come_in_pages_and_cost_nothing_at_rest() {
     farm.rounds(3).await;
     assert!(farm.world().calls - calls <= began.elapsed().as_millis() as usize / 200 + 2);
     farm.world().voters = vec![vec![2]];
-    assert_eq!(settled!(farm.store(2).list("big")).unwrap().len() as u64, count);
-    assert_eq!(settled!(farm.store(2).scopes()).unwrap().len() as u64, count + 1);
+    assert_eq!(retrying!(farm.store(2).list("big")).unwrap().len() as u64, count);
+    assert_eq!(retrying!(farm.store(2).scopes()).unwrap().len() as u64, count + 1);
 }
 
 /// Prints the append times; they are not asserted.
