@@ -105,7 +105,11 @@ async fn fetch(api: &Api, verified: &VerifiedTicket) -> Result<(v1::Question, Op
     if question.state != "open" {
         let outcome = api.raft.read(|state| state.question(&question.id).map(|row| row.outcome()));
         let outcome = outcome.unwrap_or_else(|| "is closed".into());
-        return Err(Page::refusal(StatusCode::GONE, &format!("This question {outcome}.")));
+        return Err(Page::with_sentence(
+            StatusCode::GONE,
+            "No longer open",
+            &format!("This question {outcome}."),
+        ));
     }
     let full_text = if question.truncated {
         found.problem.is_empty().then_some(found.full_text)

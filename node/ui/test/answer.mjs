@@ -17,7 +17,7 @@ await scenario(async () => {
   await check("answer-done");
 
   await page.goto(link);
-  await sees(page, "Nothing was answered");
+  await sees(page, "No longer open");
   await check("answer-late");
 
   await page.goto(link.slice(0, -4));
