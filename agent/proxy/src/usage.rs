@@ -91,12 +91,27 @@ impl RequestFields {
     }
 }
 
+/// Estimates a request's input tokens from its size.
 pub(crate) fn estimate(body: &[u8]) -> Tokens {
-    let blobs = body
-        .split(|byte| *byte == b'"')
-        .filter(|text| text.len() > BLOB_BYTES && !text.contains(&b' ') && text.is_ascii());
-    let bytes = body.len() - blobs.map(|blob| blob.len() - BLOB_BYTES).sum::<usize>();
+    let bytes = body.len() - blob_excess(body);
     Tokens { input: bytes.div_ceil(BYTES_PER_TOKEN) as u64, ..Tokens::default() }
+}
+
+/// How many bytes the blobs in `body` have beyond `BLOB_BYTES` each. This runs before every request is sent, so it does not read all of
+/// the body: probes that are `BLOB_BYTES` apart hit every blob, and in ordinary text each probe ends at the next space.
+fn blob_excess(body: &[u8]) -> usize {
+    let ends_run = |byte: &u8| matches!(byte, b'"' | b' ' | 0x80..);
+    let (mut excess, mut probe) = (0, BLOB_BYTES);
+    while probe < body.len() {
+        let start = body[..probe].iter().rposition(ends_run).map_or(0, |at| at + 1);
+        let end = body[probe..].iter().position(ends_run).map_or(body.len(), |at| probe + at);
+        let mut neighbours = body[..start].last().into_iter().chain(body.get(end));
+        if neighbours.all(|byte| *byte == b'"') {
+            excess += (end - start).saturating_sub(BLOB_BYTES);
+        }
+        probe = end + 1 + BLOB_BYTES;
+    }
+    excess
 }
 
 /// Counts the tokens of a response, however it is chunked.
@@ -232,6 +247,19 @@ mod tests {
         let costs = ["m-4", "m-4-20250101", "m-4-2025-01-01", "m-4-5", "m-4-5-20250101"]
             .map(|model| tokens.priced(price_of(&list, model)).micro_usd);
         assert_eq!(costs, [54_321, 54_321, 54_321, 0, 0]);
+    }
+
+    #[test]
+    fn probing_finds_the_same_blobs_as_reading_every_byte() {
+        let lengths = [0, 1, BLOB_BYTES - 1, BLOB_BYTES, BLOB_BYTES + 1, 2 * BLOB_BYTES + 5];
+        let pieces = lengths.map(|length| ["\"", " ", "é", ""].map(|end| "A".repeat(length) + end));
+        let pieces = pieces.as_flattened();
+        for (first, second) in pieces.iter().flat_map(|first| pieces.iter().map(move |second| (first, second))) {
+            let body = [first, second, first].map(String::as_str).concat();
+            let blobs = body.split('"').filter(|text| text.is_ascii() && !text.contains(' '));
+            let expected: usize = blobs.map(|blob| blob.len().saturating_sub(BLOB_BYTES)).sum();
+            assert_eq!(blob_excess(body.as_bytes()), expected, "{} and {}", first.len(), second.len());
+        }
     }
 
     #[test]
