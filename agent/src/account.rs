@@ -101,8 +101,7 @@ impl Accounts {
     }
 
     /// Returns a person's account, creating any missing parts of it. Blocks.
-    // RENAME: ensure_account
-    pub(crate) fn of(&self, person: &str) -> io::Result<Account> {
+    pub(crate) fn ensure_account(&self, person: &str) -> io::Result<Account> {
         if let Some(unavailable) = &self.unavailable {
             return Err(io::Error::other(unavailable.clone()));
         }
@@ -114,10 +113,10 @@ impl Accounts {
         let (uids, host) = (root.join("uids"), root.join(&self.host));
         if !root.exists() {
             fs::create_dir_all(root)?;
-            make(root, (0, 0), 0o755)?;
+            create_owned_dir(root, (0, 0), 0o755)?;
         }
         check_reachable(&root.canonicalize()?)?;
-        [&uids, &host].into_iter().try_for_each(|dir| make(dir, (0, 0), 0o755))?;
+        [&uids, &host].into_iter().try_for_each(|dir| create_owned_dir(dir, (0, 0), 0o755))?;
         let dir = host.join(name);
         // An existing account keeps its uid, even if the configured range has changed.
         let uid = match dir.metadata().map(|found| found.gid()) {
@@ -130,10 +129,10 @@ impl Accounts {
             )?,
         };
         let account = Account { person: person.into(), uid, dir };
-        make(&account.dir, (0, uid), 0o750)?;
-        make(&account.dir.join("stays"), (0, uid), 0o750)?;
-        make(&account.dir.join("sessions"), (uid, uid), 0o700)?;
-        make(&account.home(), (uid, uid), 0o700)?;
+        create_owned_dir(&account.dir, (0, uid), 0o750)?;
+        create_owned_dir(&account.dir.join("stays"), (0, uid), 0o750)?;
+        create_owned_dir(&account.dir.join("sessions"), (uid, uid), 0o700)?;
+        create_owned_dir(&account.home(), (uid, uid), 0o700)?;
         // A failure is ignored: most programs work without a user name.
         account.register().ok();
         Ok(account)
@@ -155,8 +154,7 @@ impl Account {
     }
 
     /// The directory in which the agent leaves messages for a session's runners. The account can only read it.
-    // RENAME: messages_dir
-    pub(crate) fn stays(&self, session: &str) -> PathBuf {
+    pub(crate) fn messages_dir(&self, session: &str) -> PathBuf {
         self.dir.join("stays").join(session)
     }
 
@@ -170,7 +168,7 @@ impl Account {
     fn register(&self) -> io::Result<()> {
         let (dir, name, uid) = (Path::new(USER_RECORDS), self.name(), self.uid);
         if !dir.exists() {
-            make(dir, (0, 0), 0o755)?;
+            create_owned_dir(dir, (0, 0), 0o755)?;
         }
         let user = json!({"userName": name, "uid": uid, "gid": uid, "homeDirectory": self.home(), "shell": "/bin/sh"});
         for (kind, record) in [("user", user), ("group", json!({"groupName": name, "gid": uid}))] {
@@ -261,8 +259,7 @@ fn reserve_uid(uids: &Path, who: &str, min: u32, max: u32) -> io::Result<u32> {
 }
 
 /// Creates a directory if it is missing, and sets its owner and mode. Its parent must be writable by root only.
-// RENAME: create_owned_dir
-pub(crate) fn make(dir: &Path, (user, group): (u32, u32), mode: u32) -> io::Result<()> {
+pub(crate) fn create_owned_dir(dir: &Path, (user, group): (u32, u32), mode: u32) -> io::Result<()> {
     match fs::create_dir(dir) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
         _ => lchown(dir, Some(user), Some(group))?,
@@ -277,8 +274,7 @@ pub(crate) fn chown_stdio(ends: &[BorrowedFd<'_>], uid: u32) -> rustix::io::Resu
 
 /// Switches this process to the user permanently. The process must be single-threaded. This allocates nothing, so it may be called
 /// between fork and exec.
-// RENAME: switch_user
-pub(crate) fn enter(uid: u32) -> rustix::io::Result<()> {
+pub(crate) fn switch_user(uid: u32) -> rustix::io::Result<()> {
     let (user, group) = (Uid::from_raw(uid), Gid::from_raw(uid));
     thread::set_thread_groups(&[])?;
     thread::set_thread_res_gid(group, group, group)?;

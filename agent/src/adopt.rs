@@ -12,7 +12,7 @@ use tracing::{info, warn};
 
 use crate::data_dir::DataDir;
 use crate::epoch::RunnerKey;
-use crate::ledger::unstarted;
+use crate::ledger::read_unstarted_exit;
 use crate::registry::Registry;
 use crate::runner::{Adoption, Client, Launcher};
 use crate::supervisor::Inventory;
@@ -33,7 +33,7 @@ pub(crate) enum Found {
 
 /// Reads one directory. If its shim has died, this kills the runner's remaining processes.
 pub(crate) async fn inspect(launcher: &Launcher, dir: &DataDir, key: &RunnerKey) -> Result<Found, String> {
-    if let Some(report) = unstarted(dir, key) {
+    if let Some(report) = read_unstarted_exit(dir, key) {
         return Ok(Found::Ended(report));
     }
     match launcher.adopt(&dir.runner(key)).await {
@@ -41,7 +41,7 @@ pub(crate) async fn inspect(launcher: &Launcher, dir: &DataDir, key: &RunnerKey)
             let report = client.observation();
             Ok(Found::Live(client, report))
         }
-        Ok(Adoption::Silent { observation, cause }) => Ok(Found::Unresponsive(observation, cause)),
+        Ok(Adoption::Unresponsive { observation, cause }) => Ok(Found::Unresponsive(observation, cause)),
         Ok(Adoption::Exited(report) | Adoption::ShimLost(report)) => Ok(Found::Ended(report)),
         Ok(Adoption::Empty) => Ok(Found::NotStarted),
         Err(error) => Err(chain(&error)),
@@ -64,7 +64,7 @@ pub(crate) async fn adopt_all(
     registry: &Arc<Registry>,
     seen: Watermarks,
 ) -> io::Result<Adopted> {
-    launcher.take_back(&registry.dir().runners());
+    launcher.recover_stray_shims(&registry.dir().runners());
     let mut inventory = Inventory { seen: seen.index, ..Inventory::default() };
     let mut unacknowledged = Vec::new();
     for key in keys(registry.dir())? {
@@ -97,13 +97,13 @@ pub(crate) async fn adopt_all(
             Ok(Found::NotStarted) => inventory.intended.push(key),
             Err(error) => {
                 warn!(runner = %key, error, "the state of a runner's directory cannot be determined yet");
-                inventory.unclear.push(key);
+                inventory.undetermined.push(key);
             }
         }
     }
     let ended = inventory.observed.len() - live;
     info!(live, ended, settled = inventory.settled.len(), intended = inventory.intended.len(), "adopted");
-    let unresolved = inventory.unclear.iter().cloned().chain(unresponsive).collect();
+    let unresolved = inventory.undetermined.iter().cloned().chain(unresponsive).collect();
     Ok(Adopted { inventory, unresolved })
 }
 

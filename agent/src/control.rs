@@ -13,7 +13,7 @@ use tracing::{info, warn};
 
 use crate::shell::Input;
 use crate::shim::listeners::short_socket_path;
-use crate::supervisor::Finish;
+use crate::supervisor::HaltCause;
 
 /// The socket's file name. It is bound both in the data directory and in the runtime socket directory, where the first release looks
 /// for it.
@@ -114,11 +114,11 @@ async fn serve(stream: UnixStream, inputs: mpsc::Sender<Input>, exit: Cancellati
         }
         Ok(Request::StopRunners) => {
             info!("told to stop every runner");
-            let _ended = inputs.send(Input::Halt(Finish::HostStopped)).await;
+            let _ended = inputs.send(Input::Halt(HaltCause::HostStopped)).await;
         }
         Ok(Request::Shutdown) => {
             info!("the machine goes down: every runner is stopped");
-            let _ended = inputs.send(Input::Halt(Finish::HostShutdown)).await;
+            let _ended = inputs.send(Input::Halt(HaltCause::HostShutdown)).await;
         }
         Err(error) => {
             let _gone = write.write_all(format!("{error}\n").as_bytes()).await;

@@ -92,8 +92,7 @@ impl Disk {
 
     /// Bytes to free to end the pressure; 0 without pressure, or when the file system cannot be queried.
     #[must_use]
-    // RENAME: bytes_to_free
-    pub(crate) fn lacks(&self) -> u64 {
+    pub(crate) fn bytes_to_free(&self) -> u64 {
         self.space().map_or(0, |space| shortfall(space, self.reserved()))
     }
 

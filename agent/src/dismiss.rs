@@ -20,5 +20,5 @@ pub(crate) async fn dismiss(client: Client) -> Result<(), ClientError> {
         Err(error) => return Err(error),
     }
     let exited = async { while watch.changed().await.is_ok() {} };
-    tokio::time::timeout(EXIT_TIMEOUT, exited).await.map_err(|_| ClientError::Mute)
+    tokio::time::timeout(EXIT_TIMEOUT, exited).await.map_err(|_| ClientError::Timeout)
 }

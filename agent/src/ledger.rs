@@ -142,7 +142,7 @@ impl Ledger {
             if self.dir_pool.take(&path) { Ok(()) } else { self.with_reserve(result, || make_dir(&path)) };
         match made {
             Ok(()) => {
-                self.missing_intents.settle(&key);
+                self.missing_intents.resolve(&key);
                 intended.push(key);
             }
             Err(error) => {
@@ -154,7 +154,7 @@ impl Ledger {
     }
 
     fn save_seen(&mut self, seen: Epoch, intended: Vec<RunnerKey>, result: &mut BatchResult) {
-        let index = self.missing_intents.durable(seen);
+        let index = self.missing_intents.safe_watermark(seen);
         let value = self.seen.value();
         let saved = if index > value.index { self.seen.save(Watermarks { index, ..value }) } else { Ok(()) };
         if let Err(error) = &saved {
@@ -163,7 +163,7 @@ impl Ledger {
         let durable = self.seen.value().index;
         for key in intended {
             let event = match &saved {
-                Ok(()) => self.missing_intents.made(&key, durable),
+                Ok(()) => self.missing_intents.on_directory_created(&key, durable),
                 Err(error) => RunnerEvent::IntentFailed {
                     cause: cause(error, "the start request cannot be synced to disk"),
                 },
@@ -184,8 +184,8 @@ impl Ledger {
             Unstarted { state: state.as_str_name().to_owned(), reason, ended_at_unix_ms: clock::unix_ms() };
         match self.with_reserve(result, || make_dir(&path).and_then(|()| write_record(&path, &record))) {
             Ok(()) => {
-                self.missing_intents.settle(&key);
-                result.events.push((key.clone(), RunnerEvent::Concluded(report_of(&key, &record))));
+                self.missing_intents.resolve(&key);
+                result.events.push((key.clone(), RunnerEvent::EndedUnstarted(report_of(&key, &record))));
             }
             Err(error) => {
                 warn!(runner = %key, %error, "the end of a runner that never started cannot be recorded yet");
@@ -203,7 +203,7 @@ impl Ledger {
     }
 
     fn discard(&mut self, key: &RunnerKey) {
-        self.missing_intents.settle(key);
+        self.missing_intents.resolve(key);
         if let Err(error) = runner::remove_dir(&self.dir.runner(key)) {
             warn!(runner = %key, %error, "the directory of a cancelled start cannot be removed");
         }
@@ -227,8 +227,7 @@ impl Ledger {
 
 /// The report about an epoch that never started, if its directory has such a record. A torn record counts as none, so the cluster's
 /// request is executed again.
-// RENAME: read_unstarted_exit
-pub(crate) fn unstarted(dir: &DataDir, key: &RunnerKey) -> Option<v1::Observation> {
+pub(crate) fn read_unstarted_exit(dir: &DataDir, key: &RunnerKey) -> Option<v1::Observation> {
     let bytes = std::fs::read(dir.runner(key).join(UNSTARTED_FILE)).ok()?;
     let record: Unstarted = serde_json::from_slice(&bytes).ok()?;
     Some(report_of(key, &record))
@@ -291,7 +290,7 @@ mod tests {
     fn an_intent_is_a_directory_and_a_durable_index() {
         let (_temp, mut ledger) = ledger();
         let result = ledger.run(vec![Op::RecordIntents { keys: vec![key(5)], seen: Epoch::new(1, 7) }]);
-        assert_eq!(result.events, vec![(key(5), RunnerEvent::Intended)]);
+        assert_eq!(result.events, vec![(key(5), RunnerEvent::IntentRecorded)]);
         assert!(ledger.dir.runner(&key(5)).is_dir());
         assert_eq!(WatermarkFile::open(ledger.dir.root()).unwrap().value().index, Epoch::new(1, 7));
     }
@@ -333,8 +332,8 @@ mod tests {
         let (_temp, mut ledger) = ledger();
         let state = v1::RunnerState::Terminated;
         let result = ledger.run(vec![Op::EndUnstarted { key: key(5), state, reason: "stopped".into() }]);
-        let report = unstarted(&ledger.dir, &key(5)).unwrap();
-        assert_eq!(result.events, vec![(key(5), RunnerEvent::Concluded(report.clone()))]);
+        let report = read_unstarted_exit(&ledger.dir, &key(5)).unwrap();
+        assert_eq!(result.events, vec![(key(5), RunnerEvent::EndedUnstarted(report.clone()))]);
         assert_eq!((report.state(), report.reason.as_str(), report.rev), (state, "stopped", UNSTARTED_REV));
     }
 

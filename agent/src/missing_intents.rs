@@ -25,25 +25,22 @@ impl MissingIntents {
     }
 
     /// Records that the start's directory exists, or is no longer needed.
-    // RENAME: resolve
-    pub fn settle(&mut self, key: &RunnerKey) {
+    pub fn resolve(&mut self, key: &RunnerKey) {
         self.missing.remove(key);
     }
 
     /// The highest watermark that may be written when the agent has received all requests up to index `seen`.
     #[must_use]
-    // RENAME: safe_watermark
-    pub fn durable(&self, seen: Epoch) -> Epoch {
+    pub fn safe_watermark(&self, seen: Epoch) -> Epoch {
         let below_missing = self.missing.iter().map(|key| key.epoch().before()).min();
         below_missing.map_or(seen, |below| below.min(seen))
     }
 
     /// Decides whether a start whose directory was just created may proceed: only if `durable`, the watermark on disk, has reached its
     /// index.
-    // RENAME: on_directory_created
-    pub fn made(&mut self, key: &RunnerKey, durable: Epoch) -> RunnerEvent {
+    pub fn on_directory_created(&mut self, key: &RunnerKey, durable: Epoch) -> RunnerEvent {
         if key.epoch() <= durable {
-            return RunnerEvent::Intended;
+            return RunnerEvent::IntentRecorded;
         }
         self.mark_missing(key);
         RunnerEvent::IntentFailed { cause: OLDER_IS_MISSING.into() }

@@ -68,7 +68,7 @@ pub(crate) async fn run(dir: DataDir, limits: Limits, inputs: mpsc::Sender<Input
     let mut due = Instant::now() + PERIOD;
     loop {
         tokio::time::sleep(DISK_CHECK_PERIOD).await;
-        let shortfall = disk.lacks();
+        let shortfall = disk.bytes_to_free();
         if shortfall == 0 && Instant::now() < due {
             continue;
         }

@@ -27,7 +27,7 @@ use crate::runner::Host;
 use crate::sessions::{self, Sessions};
 use crate::shell::{self, Ending, Shell};
 use crate::sockets::{launcher, socket_dir};
-use crate::supervisor::{Core, Finish, Identity, Move};
+use crate::supervisor::{Core, HaltCause, Identity, FailoverRequest};
 use crate::{host, retention, systemd};
 
 /// The limit of open files to ask for: one for each runner, and some for attached clients. The usual soft limit of 1024 would allow
@@ -79,7 +79,7 @@ pub(crate) async fn run(dir: DataDir, config: AgentConfig) -> Result<(), Failure
     info!(host = membership.name, cluster = membership.cluster_id, dir = %dir.root().display(), "agent is up");
 
     let ending = shell.run(receiver, exit).await;
-    if matches!(ending, Ending::Finished(Finish::HostStopped | Finish::HostShutdown)) {
+    if matches!(ending, Ending::Finished(HaltCause::HostStopped | HaltCause::HostShutdown)) {
         sessions.finish().await;
     }
     quit_link.cancel();
@@ -92,10 +92,10 @@ pub(crate) async fn run(dir: DataDir, config: AgentConfig) -> Result<(), Failure
 fn exit_result(ending: Ending, membership: &Membership) -> Result<(), Failure> {
     match ending {
         Ending::RunnersKept => info!("exiting; runners keep running and are adopted at the next start"),
-        Ending::Finished(Finish::HostStopped | Finish::HostShutdown) => {
+        Ending::Finished(HaltCause::HostStopped | HaltCause::HostShutdown) => {
             info!("every runner is stopped; exiting")
         }
-        Ending::Finished(Finish::Removed) => {
+        Ending::Finished(HaltCause::Removed) => {
             let cause = format!(
                 "host {} was removed from cluster {}; its runners are stopped",
                 membership.name, membership.cluster_id
@@ -132,13 +132,13 @@ async fn build_shell_parts(
     membership: &Membership,
     config: &AgentConfig,
     sockets: PathBuf,
-    failover_requests: mpsc::Sender<Move>,
+    failover_requests: mpsc::Sender<FailoverRequest>,
 ) -> Result<shell::ShellParts, Failure> {
     let unusable = |error: std::io::Error| {
         Failure::of(Code::Generic, &error, format!("check {} and the disk it is on", dir.root().display()))
     };
     let accounts = Accounts::new(&config.agent, membership, dir.root())?;
-    let voucher = sessions::Voucher::open(dir, &membership.host_id).map_err(unusable)?;
+    let voucher = sessions::RunnerAuthenticator::open(dir, &membership.host_id).map_err(unusable)?;
     let ledger = Ledger::open(dir.clone()).map_err(unusable)?;
     let mut launcher = launcher(membership, sockets);
     if let Some(socket) = &config.agent.runners_socket {

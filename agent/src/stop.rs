@@ -24,7 +24,7 @@ use crate::membership::{JOIN_FIRST, Membership};
 use crate::registry::Registry;
 use crate::runner::{Client, ClientError, Launcher};
 use crate::sockets::{default_socket_dir, launcher, recorded_socket_dir};
-use crate::supervisor::Finish;
+use crate::supervisor::HaltCause;
 use crate::watermarks::Watermarks;
 
 /// Poll interval for the lock of an agent that is exiting.
@@ -51,9 +51,9 @@ pub(crate) async fn stop(args: args::Stop) -> Result<String, Failure> {
         .filter(|path| path.is_dir())
         .map_or_else(|| default_socket_dir(&membership), Ok)?;
     let (request, finish) = match (args.runners, args.shutdown) {
-        (false, _) => (Request::Exit, Finish::HostStopped),
-        (true, false) => (Request::StopRunners, Finish::HostStopped),
-        (true, true) => (Request::Shutdown, Finish::HostShutdown),
+        (false, _) => (Request::Exit, HaltCause::HostStopped),
+        (true, false) => (Request::StopRunners, HaltCause::HostStopped),
+        (true, true) => (Request::Shutdown, HaltCause::HostShutdown),
     };
     let or_timeout = |failure: Option<Failure>| failure.unwrap_or_else(|| timeout_failure(&args));
     let ending = timeout_at(deadline, end_agent(&dir, &sockets, request));
@@ -176,7 +176,7 @@ async fn stop_runner(
                     signalled_at.is_some_and(|signalled_at| signalled_at.elapsed() > UNRESPONSIVE_TIMEOUT);
                 signalled_at.get_or_insert_with(Instant::now);
                 warn!(runner = %key, cause, force, "the shim does not respond, so it is sent a signal");
-                if let Err(error) = launcher.end(&dir.runner(&key), force) {
+                if let Err(error) = launcher.signal_shim(&dir.runner(&key), force) {
                     warn!(runner = %key, %error, "the runner's directory cannot be read");
                 }
                 tokio::time::sleep(SHIM_POLL).await;

@@ -8,8 +8,7 @@ use tonic_types::StatusExt;
 
 /// Returns the cluster's time in Unix milliseconds if `status` refuses a request because of the time in its id.
 #[must_use]
-// RENAME: cluster_time_from_refusal
-pub fn told_by(status: &Status) -> Option<u64> {
+pub fn cluster_time_from_refusal(status: &Status) -> Option<u64> {
     let info = status.get_details_error_info()?;
     let is_about_id = info.metadata.get("field").is_some_and(|field| field == "request_id");
     let is_about_time = info.reason == "request_id_expired"
@@ -49,7 +48,7 @@ mod tests {
     fn the_time_is_read_from_the_refusal() {
         let metadata = [("field", "request_id"), (CLUSTER_TIME, "1700000000123")];
         let status = refusal(Code::FailedPrecondition, "request_id_expired", "x", &metadata);
-        assert_eq!(told_by(&status), Some(1_700_000_000_123));
+        assert_eq!(cluster_time_from_refusal(&status), Some(1_700_000_000_123));
     }
 
     #[test]
@@ -61,9 +60,9 @@ mod tests {
             (Code::InvalidArgument, "bad_argument", future),
         ] {
             let mut status = refusal(code, reason, message, &field);
-            assert_eq!(told_by(&status), None);
+            assert_eq!(cluster_time_from_refusal(&status), None);
             status.metadata_mut().insert("date", "Tue, 14 Nov 2023 22:13:20 GMT".parse().unwrap());
-            assert_eq!(told_by(&status), Some(1_700_000_000_000));
+            assert_eq!(cluster_time_from_refusal(&status), Some(1_700_000_000_000));
         }
     }
 
@@ -72,7 +71,7 @@ mod tests {
         let mut status =
             refusal(Code::InvalidArgument, "bad_argument", "it is not a uuid", &[("field", "request_id")]);
         status.metadata_mut().insert("date", "Tue, 14 Nov 2023 22:13:20 GMT".parse().unwrap());
-        assert_eq!(told_by(&status), None);
-        assert_eq!(told_by(&Status::unavailable("x")), None);
+        assert_eq!(cluster_time_from_refusal(&status), None);
+        assert_eq!(cluster_time_from_refusal(&Status::unavailable("x")), None);
     }
 }

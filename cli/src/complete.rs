@@ -203,7 +203,7 @@ fn fetch_names(fetch: &impl AsyncFn(&App) -> Result<Names>) -> Option<Names> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
     let limit = |default| app.globals.timeout.unwrap_or(default);
     let names = runtime.block_on(async {
-        let connected = app.client().ok()?.once(async |_| Ok(tonic::Response::new(())));
+        let connected = app.client().ok()?.attempt_once(async |_| Ok(tonic::Response::new(())));
         tokio::time::timeout(limit(CONNECT_TIMEOUT), connected).await.ok()?.ok()?;
         tokio::time::timeout(limit(ANSWER_TIMEOUT), fetch(&app)).await.ok()?.ok()
     });

@@ -166,8 +166,7 @@ impl Failure {
     }
 
     /// Renders the failure on a single line.
-    // RENAME: render_one_line
-    pub(crate) fn sentence(&self) -> String {
+    pub(crate) fn render_one_line(&self) -> String {
         self.render().trim_start_matches("error: ").trim_end().replace("\ncause: ", ": ").replace('\n', "; ")
     }
 

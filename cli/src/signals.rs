@@ -23,8 +23,7 @@ pub(crate) fn leave_to_command() {
 }
 
 /// Runs a blocking prompt. While it runs, a signal ends the program without the grace period.
-// RENAME: during_prompt
-pub(crate) fn asking<T>(ask: impl FnOnce() -> T) -> T {
+pub(crate) fn during_prompt<T>(ask: impl FnOnce() -> T) -> T {
     IS_PROMPTING.store(true, Ordering::Relaxed);
     let answer = ask();
     IS_PROMPTING.store(false, Ordering::Relaxed);

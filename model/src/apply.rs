@@ -9,7 +9,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::audit;
 use crate::changes::Changes;
-use crate::command::{BATCH_MAX, COMMAND_VERSION, Command, REVISED_SINCE, Success};
+use crate::command::{BATCH_MAX, NEWEST_CLUSTER_VERSION, Command, VERSION_6, Success};
 use crate::dedup::{self, DedupRecord, StoredReply, v7_time};
 use crate::entry::{Entry, LogPosition};
 use crate::event::EventKind;
@@ -47,7 +47,7 @@ pub fn apply(state: &mut State, changes: &mut Changes, at: LogPosition, entry: &
     for part in entries {
         // Use the leader's timestamp on the batch, because an entry inside it may come from a machine whose clock is wrong (rule P4).
         // Clusters before version 6 use each entry's own.
-        let time = if state.is_at(REVISED_SINCE) { entry.at } else { part.at };
+        let time = if state.is_at(VERSION_6) { entry.at } else { part.at };
         let outcome = transact_catching_panics(
             state,
             changes,
@@ -158,7 +158,7 @@ fn check_term(tx: &Tx<'_>, entry: &Entry) -> Result<(), Rejected> {
 
 /// Refuses a command that is newer than the cluster version, because some node may be unable to apply it (rule P22).
 fn check_version(tx: &Tx<'_>, command: &Command) -> Result<(), Rejected> {
-    let version = tx.state().cluster().map_or(COMMAND_VERSION, |cluster| cluster.version);
+    let version = tx.state().cluster().map_or(NEWEST_CLUSTER_VERSION, |cluster| cluster.version);
     if command.since() <= version {
         return Ok(());
     }

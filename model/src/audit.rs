@@ -25,8 +25,7 @@ use crate::state::State;
 pub type Link = [u8; 32];
 
 /// The predecessor of a cluster's first link.
-// RENAME: CHAIN_START
-pub const BEGINNING: Link = [0; 32];
+pub const CHAIN_START: Link = [0; 32];
 
 /// The links of a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -198,7 +197,7 @@ mod tests {
         let runners = lab.launch("web", 3);
         lab.assign(runners[0], host).unwrap();
         lab.kill(&runners, true).unwrap();
-        assert!(is_unbroken(&lab, 0, BEGINNING));
+        assert!(is_unbroken(&lab, 0, CHAIN_START));
         assert_eq!(State::from_rows(lab.state.rows()).audit_head(), lab.state.audit_head());
     }
 
@@ -319,6 +318,6 @@ mod tests {
         let outcome = lab.apply(crate::Actor::System, None, batch);
         assert!(matches!(outcome.reply, Reply::Batch(_)));
         let ordinals: Vec<_> = outcome.events.iter().map(|event| event.id.ordinal).collect();
-        assert_eq!((ordinals, is_unbroken(&lab, 0, BEGINNING)), (vec![0, 1], true));
+        assert_eq!((ordinals, is_unbroken(&lab, 0, CHAIN_START)), (vec![0, 1], true));
     }
 }

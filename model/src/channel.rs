@@ -160,8 +160,7 @@ pub struct Progress {
     pub failure: Option<Failure>,
     /// The id of the last answer that the leader fetched from ntfy's reply topic and acted on.
     #[serde(rename = "heard")]
-    // RENAME: last_answer_id
-    pub heard: String,
+    pub last_answer_id: String,
     /// Set while the leader fails to fetch answers from the service.
     pub answers_failure: Option<Failure>,
 }

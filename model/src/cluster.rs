@@ -17,8 +17,7 @@ use crate::time::Millis;
 /// The lengths of leases and holds in milliseconds, fixed when the cluster is created (rules P5, P7, P9, P13 in docs/protocol.md). A lease
 /// is how long a host counts as present after its last renewal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-// RENAME: LeaseSettings
-pub struct LeaseNumbers {
+pub struct LeaseSettings {
     pub ttl_ms: u64,
     pub renew_ms: u64,
     pub kill_grace_ms: u64,
@@ -26,7 +25,7 @@ pub struct LeaseNumbers {
     pub hold_max_ms: u64,
 }
 
-impl Default for LeaseNumbers {
+impl Default for LeaseSettings {
     fn default() -> Self {
         Self { ttl_ms: 15_000, renew_ms: 2_000, kill_grace_ms: 3_000, hold_ms: 120_000, hold_max_ms: 600_000 }
     }
@@ -99,7 +98,7 @@ pub struct ClusterRecord {
     pub id: ClusterId,
     pub incarnation: Incarnation,
     pub created_at: Millis,
-    pub lease: LeaseNumbers,
+    pub lease: LeaseSettings,
     pub ca_cert_der: Vec<u8>,
     /// The CA's private key. Like all replicated state it is sent to nodes only, never to hosts.
     pub ca_key_der: SecretBytes,
@@ -140,8 +139,7 @@ pub struct ClusterRecord {
 impl Maintenance {
     /// The same maintenance, ending at `now` at the latest.
     #[must_use]
-    // RENAME: ended_by
-    pub fn over(self, now: Millis) -> Self {
+    pub fn ended_by(self, now: Millis) -> Self {
         Self { until: self.until.min(now), ..self }
     }
 }
@@ -167,8 +165,7 @@ impl ClusterRecord {
 
     /// How much maintenance extends leases and holds at cluster time `now`, in milliseconds; 0 outside maintenance.
     #[must_use]
-    // RENAME: maintenance_extension_ms
-    pub fn widening(&self, now: Millis) -> u64 {
+    pub fn maintenance_extension_ms(&self, now: Millis) -> u64 {
         self.maintenance.filter(|maintenance| now < maintenance.until).map_or(0, |m| m.hold_ms)
     }
 }

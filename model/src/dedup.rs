@@ -61,8 +61,7 @@ impl DedupRecord {
     /// The time by which rows are ordered for trimming: the later of the row's creation and the time in its id. Trimming an old row then
     /// never raises the floor above ids that are still fresh.
     #[must_use]
-    // RENAME: sort_time
-    pub fn ordered_by(&self) -> Millis {
+    pub fn sort_time(&self) -> Millis {
         v7_time(&self.request_id).map_or(self.at, |id_time| id_time.max(self.at))
     }
 }

@@ -160,7 +160,7 @@ pub(crate) fn decide(runner: &RunnerRecord, end: &End, now: Millis) -> Next {
     let retry = runner.retry.clone().unwrap_or_default();
     // A placement time in the future means that the clock has since been set back (rule P4).
     let stable = retry.placed_at > now || now.since(retry.placed_at) >= STABLE_MS;
-    let before = if stable { Retry { attempts: 0, setbacks: 0, ..retry } } else { retry };
+    let before = if stable { Retry { attempts: 0, involuntary_restarts: 0, ..retry } } else { retry };
     let cause = Cause::of(runner, end);
     // A host that cannot guarantee to kill a runner runs it as `keep`, even if `stop` was requested (rule P11). A new boot id may come from
     // a clone of the machine, so such a runner may still run on the original. Only a person may restart it.
@@ -174,17 +174,17 @@ pub(crate) fn decide(runner: &RunnerRecord, end: &End, now: Millis) -> Next {
             // Back off even after the first failed start. A host that fails every start stays the emptiest, so it would otherwise be given
             // one runner after another.
             let backoff_steps = match cause {
-                Cause::StartFailed => Some(before.setbacks),
-                Cause::Memory => Some(before.setbacks.saturating_add(MEMORY_BACKOFF_STEPS)),
-                _ => before.setbacks.checked_sub(1),
+                Cause::StartFailed => Some(before.involuntary_restarts),
+                Cause::Memory => Some(before.involuntary_restarts.saturating_add(MEMORY_BACKOFF_STEPS)),
+                _ => before.involuntary_restarts.checked_sub(1),
             };
             let delay_ms = backoff_steps.map_or(0, backoff);
             let why = match delay_ms {
                 0 => end.reason.clone(),
                 _ => format!("{}; again in {} s", end.reason, delay_ms / 1000),
             };
-            let setbacks = before.setbacks.saturating_add(1);
-            Next::Again { retry: Retry { setbacks, ..before }.after(now, delay_ms), why }
+            let setbacks = before.involuntary_restarts.saturating_add(1);
+            Next::Again { retry: Retry { involuntary_restarts: setbacks, ..before }.after(now, delay_ms), why }
         }
         Action::Policy => by_policy(runner, end, before, now),
     }
@@ -198,14 +198,14 @@ fn by_policy(runner: &RunnerRecord, end: &End, before: Retry, now: Millis) -> Ne
     let delay_ms = backoff(before.attempts);
     let attempts = before.attempts.saturating_add(1);
     let exit_from_reason = || Exit { reason: end.reason.clone(), ..Exit::default() };
-    let how = end.exit.clone().unwrap_or_else(exit_from_reason).words();
+    let how = end.exit.clone().unwrap_or_else(exit_from_reason).describe();
     let why = format!(
         "{}: {how}; {} in {} s",
         policy.as_str(),
         format_restart_count(policy, attempts),
         delay_ms / 1000
     );
-    Next::Again { retry: Retry { attempts, setbacks: 0, ..before }.after(now, delay_ms), why }
+    Next::Again { retry: Retry { attempts, involuntary_restarts: 0, ..before }.after(now, delay_ms), why }
 }
 
 #[cfg(test)]

@@ -189,8 +189,7 @@ pub struct HostRecord {
     /// 0, so that the hash of older rows stays the same.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     #[serde(rename = "strangers")]
-    // RENAME: unknown_runners
-    pub strangers: u32,
+    pub unknown_runners: u32,
     /// Countable resources that an operator has declared.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub resources: Amounts,
@@ -232,7 +231,7 @@ impl HostRecord {
             joined_at: now,
             since: now,
             agent_version: String::new(),
-            strangers: 0,
+            unknown_runners: 0,
             resources: Amounts::new(),
             taints: Vec::new(),
             memory_pressure: false,

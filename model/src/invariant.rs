@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use crate::command::REVISED_SINCE;
+use crate::command::VERSION_6;
 use crate::event::{EventKind, RecordedEvent};
 use crate::host::{HostRecord, HostState, LeaseBound};
 use crate::id::{Epoch, HostId, ProjectName, RunnerId, RunnerName};
@@ -97,7 +97,7 @@ fn runner_rules(state: &State, runner: &RunnerRecord) -> [(bool, &'static str); 
     let host = runner.host.and_then(|host| state.host(host));
     let on_host = host.is_some();
     let waits = runner.retry.as_ref().is_some_and(|retry| retry.not_before > Millis(0));
-    let is_version_6 = state.is_at(REVISED_SINCE);
+    let is_version_6 = state.is_at(VERSION_6);
     // The runner has ended, and restarts once no process of its last start is left.
     let awaits_settling = is_version_6 && ended && !runner.settled && runner.restart_wanted;
     let unplaced = runner.on_disconnect == OnDisconnect::Keep && runner.hold_ms == 0;
@@ -312,7 +312,7 @@ fn events_are_counted_in_order(state: &State, found: &mut Vec<Violation>) {
     for (old, new) in state.segments().zip(state.segments().skip(1)) {
         let follows = match (old.chain, new.chain) {
             (Some(old), Some(new)) => new.before == old.head,
-            (None, Some(new)) => new.before == crate::BEGINNING,
+            (None, Some(new)) => new.before == crate::CHAIN_START,
             (old, None) => old.is_none(),
         };
         if !follows {
@@ -401,7 +401,7 @@ mod tests {
                 Arc::make_mut(node).max_version = 1
             }
         }));
-        let expected = format!("cannot apply cluster version {}", crate::COMMAND_VERSION);
+        let expected = format!("cannot apply cluster version {}", crate::NEWEST_CLUSTER_VERSION);
         assert!(violations.contains(&expected), "{violations}");
     }
 

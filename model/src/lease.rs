@@ -11,7 +11,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::command::REVISED_SINCE;
+use crate::command::VERSION_6;
 use crate::host::{Fence, HostLease, HostRecord, HostState, LeaseBound};
 use crate::id::{Epoch, HostId, RunnerId};
 use crate::runner::{Lost, OnDisconnect, RunnerRecord, RunnerSpec, RunnerState};
@@ -169,7 +169,7 @@ pub(crate) fn waits_for_reboot(state: &State, runner: &RunnerRecord) -> bool {
 /// The host epoch of the boot whose silence the runner waits for (rule P8). That is the boot under which it ran, however many have
 /// followed. Before cluster version 6 it is the host's second newest boot.
 pub(crate) fn earlier_boot(state: &State, runner: &RunnerRecord) -> Option<Epoch> {
-    if state.is_at(REVISED_SINCE) {
+    if state.is_at(VERSION_6) {
         return runner.marks.boot.map(|boot| boot.host_epoch);
     }
     let reboot = runner.host.and_then(|id| state.host(id)).and_then(|host| host.rebooted)?;
@@ -208,7 +208,7 @@ pub fn grant_terms(state: &State, host: HostId) -> Option<GrantTerms> {
     let host = state.host(host).filter(|host| host.state != HostState::Removed)?;
     let HostLease { ttl_ms, bound, widened_ms } = host.lease;
     // Never grant more than the extension in the host's row, because a fence waits only that long.
-    let widen_ms = state.cluster().map_or(0, |cluster| cluster.widening(state.now())).min(widened_ms);
+    let widen_ms = state.cluster().map_or(0, |cluster| cluster.maintenance_extension_ms(state.now())).min(widened_ms);
     let maintenance = state.cluster().and_then(|cluster| cluster.maintenance).map_or(0, |m| m.at);
     let extension_expired = widened_ms > 0 && widen_ms == 0;
     let lower = bound == LeaseBound::Bounding || (bound == LeaseBound::Bounded && extension_expired);

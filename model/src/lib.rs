@@ -61,12 +61,12 @@ pub mod token;
 mod tx;
 
 pub use apply::apply;
-pub use audit::{AuditRecord, BEGINNING, ChainRecord, Link};
+pub use audit::{AuditRecord, CHAIN_START, ChainRecord, Link};
 pub use changes::{Change, Changes, Rows};
 pub use cluster::{
-    ClockRecord, ClusterRecord, FormerCa, LeaseNumbers, Maintenance, NodeAddresses, NodeRecord, SecretBytes,
+    ClockRecord, ClusterRecord, FormerCa, LeaseSettings, Maintenance, NodeAddresses, NodeRecord, SecretBytes,
 };
-pub use command::{COMMAND_VERSION, Command, REVISED_SINCE};
+pub use command::{NEWEST_CLUSTER_VERSION, Command, VERSION_6};
 pub use dedup::{DedupRecord, StoredReply};
 pub use entry::{Entry, LogPosition};
 pub use event::{EventKind, RecordedEvent, SegmentRecord};

@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use crate::command::REVISED_SINCE;
+use crate::command::VERSION_6;
 use crate::end::{self, Next, version_5};
 use crate::event::EventKind;
 use crate::host::Fence;
@@ -105,7 +105,7 @@ const LEFTOVERS_GONE: &str = "nothing of its last start is left";
 /// Ends an epoch whose end no host reported, but which is proven or which an operator has declared (rules P8, P15). An epoch that had
 /// already ended becomes settled.
 pub(crate) fn close_epoch(tx: &mut Tx<'_>, runner: RunnerRecord, reason: &str) {
-    if !tx.state().is_at(REVISED_SINCE) {
+    if !tx.state().is_at(VERSION_6) {
         return version_5::close_epoch(tx, runner, reason);
     }
     if !runner.is_live() {
@@ -139,7 +139,7 @@ pub(crate) fn record_end(tx: &mut Tx<'_>, mut runner: RunnerRecord, end: End) ->
 
 /// Makes an ended, settled runner pending again: same id, and a new epoch once it is placed. `why` is for the event.
 pub(crate) fn requeue(tx: &mut Tx<'_>, runner: RunnerRecord, why: &str) {
-    let runner = if tx.state().is_at(REVISED_SINCE) { with_last_start(runner) } else { runner };
+    let runner = if tx.state().is_at(VERSION_6) { with_last_start(runner) } else { runner };
     let admitted = !runner.spec.god.is_empty() || has_quota_place(tx, &runner.project);
     let queued = tx.next_place();
     let waits = runner.retry.as_ref().is_some_and(|retry| retry.not_before > Millis(0));
@@ -259,7 +259,7 @@ pub(crate) fn ask_to_stop(tx: &mut Tx<'_>, runner: RunnerRecord, force: bool, af
         Want::Run => Want::Stop { force },
     };
     let again = after != AfterStop::End;
-    let marks = Marks { moves: after == AfterStop::Move && tx.state().is_at(REVISED_SINCE), ..runner.marks };
+    let marks = Marks { moves: after == AfterStop::Move && tx.state().is_at(VERSION_6), ..runner.marks };
     if want == runner.want && again == runner.restart_wanted && marks == runner.marks {
         return;
     }

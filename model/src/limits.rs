@@ -3,7 +3,7 @@
 //! Some limits were raised in cluster version 6. An older cluster keeps the lower ones, so that old and new nodes accept the same entries.
 
 use crate::cluster::ClusterRecord;
-use crate::command::REVISED_SINCE;
+use crate::command::VERSION_6;
 use crate::host::Labels;
 use crate::queue::PRIORITY_MAX;
 use crate::reply::{Code, Rejected};
@@ -76,14 +76,14 @@ pub const LAUNCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// [`USERS_MAX`], or its equivalent for the cluster's version.
 pub(crate) fn users_max(cluster: Option<&ClusterRecord>) -> usize {
     match cluster {
-        Some(cluster) if cluster.version >= REVISED_SINCE => USERS_MAX,
+        Some(cluster) if cluster.version >= VERSION_6 => USERS_MAX,
         _ => USERS_MAX_BEFORE,
     }
 }
 
 /// Whether the cluster may have this many live runners.
 pub(crate) fn check_live(state: &State, runners: usize) -> Result<(), Rejected> {
-    let (max, next) = match state.is_at(REVISED_SINCE) {
+    let (max, next) = match state.is_at(VERSION_6) {
         true => (RUNNERS_LIVE_MAX, "wait until some end"),
         false => (
             RUNNERS_LIVE_MAX_BEFORE,
@@ -136,14 +136,14 @@ pub(crate) fn check_command(state: &State, field: &str, command: &[String]) -> R
 }
 
 fn spec_bounds(state: &State) -> (usize, usize) {
-    if state.is_at(REVISED_SINCE) { (SPEC_BYTES_MAX, ARGV_MAX) } else { SPEC_BOUNDS_BEFORE }
+    if state.is_at(VERSION_6) { (SPEC_BYTES_MAX, ARGV_MAX) } else { SPEC_BOUNDS_BEFORE }
 }
 
 fn check_size(state: &State, field: &str, what: &str, size: usize, max: usize) -> Result<(), Rejected> {
     if size <= max {
         return Ok(());
     }
-    let more = if state.is_at(REVISED_SINCE) {
+    let more = if state.is_at(VERSION_6) {
         ""
     } else {
         "; more is possible after `stratavore cluster finalize`"
@@ -293,7 +293,7 @@ mod tests {
 
     #[test]
     fn p22_the_limit_on_live_runners_rises_in_version_6() {
-        for (version, max) in [(crate::command::FIRST_RELEASE, 200_000), (REVISED_SINCE, 1_200_000)] {
+        for (version, max) in [(crate::command::FIRST_RELEASE, 200_000), (VERSION_6, 1_200_000)] {
             let state = &crate::lab::founded_at(version).state;
             assert_eq!(check_live(state, max), Ok(()));
             assert_eq!(check_live(state, max + 1).unwrap_err().code, Code::TooMany);

@@ -4,7 +4,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::constraints::{Amounts, Condition, Constraints, Group, NOTHING, count};
+use crate::constraints::{Amounts, Condition, Constraints, Group, NO_AMOUNTS, adjust_amounts};
 use crate::fit::Need;
 
 /// The load of one host. It is cheap to clone, because the scheduler clones it for every host.
@@ -63,7 +63,7 @@ impl HostLoad {
             return;
         }
         let ResourcesAndGroups { resources, groups } = Arc::make_mut(self.named.get_or_insert_default());
-        count(resources, &constraints.resources, adding);
+        adjust_amounts(resources, &constraints.resources, adding);
         for key in keys {
             match groups.binary_search_by_key(&key, |(key, _)| *key) {
                 Ok(at) if adding => groups[at].1 += 1,
@@ -88,7 +88,7 @@ impl HostLoad {
     #[must_use]
     #[inline]
     pub fn resources(&self) -> &Amounts {
-        self.named.as_ref().map_or(&NOTHING, |named| &named.resources)
+        self.named.as_ref().map_or(&NO_AMOUNTS, |named| &named.resources)
     }
 
     /// How many runners of the group are on the host.

@@ -260,8 +260,7 @@ impl ResolvedFilter {
     ///
     /// # Errors
     /// `not_allowed` when the filter names something that the caller may not see.
-    // RENAME: restricted_to
-    pub fn seen_with(self, state: &State, roles: &Roles) -> Result<Self, Rejected> {
+    pub fn restricted_to(self, state: &State, roles: &Roles) -> Result<Self, Rejected> {
         let named =
             self.ids.iter().flatten().filter_map(|id| state.runner(*id)).map(|runner| &runner.project);
         named.chain(&self.project).try_for_each(|project| roles.require(UserRole::Viewer, Some(project)))?;

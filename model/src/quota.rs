@@ -207,8 +207,7 @@ pub fn never_fits(state: &State, runner: &RunnerRecord) -> bool {
 
 /// The message for a runner that waits because its project has reached `max_runners`.
 #[must_use]
-// RENAME: max_runners_message
-pub fn no_place(state: &State, project: &ProjectName) -> String {
+pub fn max_runners_message(state: &State, project: &ProjectName) -> String {
     let max = state.project(project).map_or(0, |project| project.max_runners);
     format!(
         "project {project} has {} of {max} runners (raise it with `stratavore quotas set {project} max-runners N`)",
@@ -237,7 +236,7 @@ fn usage_after_queue<'a>(
     let is_shared = state.global_quotas() != Quotas::default();
     for runner in state.queue().take(QUEUE_SCAN_MAX).filter_map(|id| state.runner(id)) {
         if (is_shared || runner.project == *project)
-            && runner.backs_off(state.now()).is_none()
+            && runner.backoff_until(state.now()).is_none()
             && !crate::parking::waits_for_budget(state, runner)
             && usage.excess(&runner.project, &runner.spec, 1).is_none()
             && !fits_nowhere(state.hosts(), &Need::of(runner))

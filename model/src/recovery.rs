@@ -5,7 +5,7 @@
 //!
 //! Each recovery raises the cluster's incarnation number. A host is unlisted from then until it has sent the full list of its runners.
 
-use crate::command::REVISED_SINCE;
+use crate::command::VERSION_6;
 use crate::host::{HostRecord, HostState};
 use crate::id::HostId;
 use crate::identity::SpkiHash;
@@ -16,8 +16,7 @@ use crate::state::State;
 impl State {
     /// Whether a pending runner may have been placed by a log entry that a recovery has lost.
     #[must_use]
-    // RENAME: predates_recovery
-    pub fn is_from_before(&self, runner: &RunnerRecord) -> bool {
+    pub fn predates_recovery(&self, runner: &RunnerRecord) -> bool {
         let Some(cluster) = self.cluster().filter(|cluster| cluster.raised_at_index > 0) else {
             return false;
         };
@@ -28,15 +27,14 @@ impl State {
 
     /// Whether a pending runner may be running on a host that has not listed its runners since the incarnation was raised.
     #[must_use]
-    // RENAME: may_run_on_unlisted_host
-    pub fn may_live_unlisted(&self, runner: &RunnerRecord) -> bool {
-        self.unlisted_hosts().len() > 0 && self.is_from_before(runner)
+    pub fn may_run_on_unlisted_host(&self, runner: &RunnerRecord) -> bool {
+        self.unlisted_hosts().len() > 0 && self.predates_recovery(runner)
     }
 
     /// Whether there was a recovery, after which hosts may turn up that are not registered here.
     #[must_use]
     pub fn may_have_forgotten(&self) -> bool {
-        self.is_at(REVISED_SINCE) && self.cluster().is_some_and(|cluster| cluster.raised_at_index > 0)
+        self.is_at(VERSION_6) && self.cluster().is_some_and(|cluster| cluster.raised_at_index > 0)
     }
 
     /// Whether a caller with a certificate for this host id and key should be recorded as a forgotten host: both are unknown, and the

@@ -42,8 +42,7 @@ pub struct Retry {
     /// command and `stratavore restart` reset it. It is not serialized while 0, so that the hash of older rows stays the same.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     #[serde(rename = "setbacks")]
-    // RENAME: involuntary_restarts
-    pub setbacks: u32,
+    pub involuntary_restarts: u32,
 }
 
 /// How many earlier starts a runner's row remembers.
@@ -70,7 +69,7 @@ impl Retry {
 
     /// Resets the counts and the back-off, as a request by a person does.
     pub(crate) fn reset_counts(self) -> Self {
-        Self { attempts: 0, setbacks: 0, not_before: Millis(0), ..self }
+        Self { attempts: 0, involuntary_restarts: 0, not_before: Millis(0), ..self }
     }
 
     /// Delays the next placement by this long.
@@ -103,8 +102,7 @@ pub fn format_restart_count(policy: RestartPolicy, attempts: u32) -> String {
 impl Exit {
     /// How a command ended, for people: `exited with 3`, `ended by signal 9 (oom)`.
     #[must_use]
-    // RENAME: describe
-    pub fn words(&self) -> String {
+    pub fn describe(&self) -> String {
         let how = match (self.code, self.signal) {
             (_, Some(signal)) => format!("ended by signal {signal}"),
             (Some(code), None) => format!("exited with {code}"),
@@ -122,8 +120,7 @@ impl RunnerRecord {
     /// The end of the runner's back-off, at cluster time `now`; none if it may be placed. A time beyond the longest back-off means that the
     /// clock has since been set back (rule P4 in docs/protocol.md), and is ignored.
     #[must_use]
-    // RENAME: backoff_until
-    pub fn backs_off(&self, now: Millis) -> Option<Millis> {
+    pub fn backoff_until(&self, now: Millis) -> Option<Millis> {
         let until = self.retry.as_ref()?.not_before;
         (until > now && until.since(now) <= BACKOFF_MAX_MS).then_some(until)
     }
@@ -132,7 +129,7 @@ impl RunnerRecord {
     #[must_use]
     pub fn restarts_in_a_row(&self) -> (u32, Option<u32>) {
         match &self.retry {
-            Some(retry) if retry.setbacks > 0 => (retry.setbacks, None),
+            Some(retry) if retry.involuntary_restarts > 0 => (retry.involuntary_restarts, None),
             Some(retry) => (retry.attempts, limit(self.spec.restart)),
             None => (0, None),
         }
@@ -233,7 +230,7 @@ mod tests {
         for attempt in 0..12 {
             run(&mut lab, always, a, exit(attempt % 2));
             let record = lab.state.runner(always).unwrap();
-            let wait = record.backs_off(lab.state.now()).unwrap().since(lab.state.now());
+            let wait = record.backoff_until(lab.state.now()).unwrap().since(lab.state.now());
             assert_eq!(
                 wait,
                 [1000, 2000, 4000, 8000, 16_000, 32_000, 64_000, 128_000, 256_000]

@@ -81,8 +81,7 @@ pub struct Point {
 /// The resume point: where an epoch continues the conversation (rule S2 in docs/protocol.md). Whatever an earlier epoch writes after this
 /// point is kept, but is not part of the conversation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-// RENAME: ResumePoint
-pub struct Joint {
+pub struct ResumePoint {
     pub epoch: Epoch,
     pub host: HostId,
     /// The end of the conversation so far, or `None` if the epoch begins the conversation.
@@ -125,8 +124,7 @@ pub struct Summary {
     /// Whether the store has data that is not part of the conversation: what a cut-off host wrote after the session had continued
     /// elsewhere, or the files from before a rewind.
     #[serde(rename = "apart")]
-    // RENAME: has_side_data
-    pub apart: bool,
+    pub has_side_data: bool,
     /// Whether the host has finished saving this epoch.
     pub closed: bool,
     /// Somebody's terminal is attached to it.
@@ -174,12 +172,10 @@ pub struct SessionRecord {
     pub runner: Option<RunnerId>,
     /// The resume point of its newest epoch.
     #[serde(rename = "joint")]
-    // RENAME: resume_point
-    pub joint: Option<Joint>,
+    pub resume_point: Option<ResumePoint>,
     /// The host that a person requested for its next epoch.
     #[serde(rename = "wish")]
-    // RENAME: requested_host
-    pub wish: Option<HostId>,
+    pub requested_host: Option<HostId>,
     pub summary: Summary,
     pub created_at: Millis,
     pub active_at: Millis,
@@ -215,25 +211,25 @@ impl SessionRecord {
     /// The host to place it on if it fits: the one that a person requested, or else its last host, which has its files.
     #[must_use]
     pub fn preferred_host(&self) -> Option<HostId> {
-        self.wish.or_else(|| self.joint.map(|joint| joint.host))
+        self.requested_host.or_else(|| self.resume_point.map(|joint| joint.host))
     }
 
     /// The origin, if the session has not been copied from it yet.
     #[must_use]
     pub fn awaited_origin(&self) -> Option<&Origin> {
-        self.spec.session.as_ref()?.origin.as_ref().filter(|_| self.joint.is_none() && !self.deleted)
+        self.spec.session.as_ref()?.origin.as_ref().filter(|_| self.resume_point.is_none() && !self.deleted)
     }
 
     /// Its program has ended, and a responsive host has not sent its final report yet.
     #[must_use]
     pub fn is_being_stored(&self, state: &State) -> bool {
         let is_host_ready =
-            |joint: Joint| state.host(joint.host).is_some_and(|host| host.state == HostState::Ready);
+            |joint: ResumePoint| state.host(joint.host).is_some_and(|host| host.state == HostState::Ready);
         !self.summary.closed
             && !self.deleted
             && state.now().since(self.active_at) < STORING_MS
             && self.owner(state).is_none()
-            && self.joint.is_some_and(is_host_ready)
+            && self.resume_point.is_some_and(is_host_ready)
     }
 
     /// One word for display. The runner's state takes precedence over what the program reported.
@@ -251,7 +247,7 @@ impl SessionRecord {
             "lost"
         } else if owner.state == RunnerState::Pending {
             if owner.marks.parked.is_some() { "parked" } else { "pending" }
-        } else if owner.epoch != self.joint.map(|joint| joint.epoch) {
+        } else if owner.epoch != self.resume_point.map(|joint| joint.epoch) {
             "starting"
         } else {
             let activities = ["starting", "working", "waiting", "idle", "throttled", "parked", "failed"];

@@ -275,7 +275,7 @@ impl<'a> Tx<'a> {
             let (command, project) = (self.command, self.command.project());
             self.push(kind, command.name(), |event| event.project = project.cloned());
         }
-        let mark_truncation = self.state().is_at(crate::command::REVISED_SINCE);
+        let mark_truncation = self.state().is_at(crate::command::VERSION_6);
         let record = AuditRecord::of(self.command, self.outcome, mark_truncation);
         if let Some(first) = self.events.first_mut() {
             Arc::make_mut(first).audit = Some(Box::new(record));
@@ -299,7 +299,7 @@ impl<'a> Tx<'a> {
             let encoded = canonical::bytes(event);
             let chain = chained.then(|| {
                 let chain = newest.and_then(|newest| newest.chain);
-                let before = chain.map_or(audit::BEGINNING, |chain| chain.head);
+                let before = chain.map_or(audit::CHAIN_START, |chain| chain.head);
                 ChainRecord { before, head: audit::link(&before, &encoded) }
             });
             event.link = chain.map(|chain| chain.head);

@@ -127,7 +127,7 @@ impl Run {
             | Step::DeclareHostDead { .. }
             | Step::Drain { .. }
             | Step::Maintain { .. }
-            | Step::ForgoList { .. } => self.fence(step),
+            | Step::StopWaitingForHost { .. } => self.fence(step),
             Step::JoinNode { .. } | Step::RemoveNode { .. } | Step::Finalize { .. } => self.members(step),
             Step::Pass { ms } => self.lab.pass(ms),
             Step::Trim => {

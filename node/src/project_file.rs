@@ -98,13 +98,13 @@ impl ProjectFiles {
     ) -> Option<(String, v1::ProjectFileReply)> {
         let (name, (route, _)) = self.raft.read(|state| {
             let host = state.host(host)?;
-            Some((host.name.to_string(), HostRoute::to(host, self.node, &self.hub, &self.channels)?))
+            Some((host.name.to_string(), HostRoute::for_host(host, self.node, &self.hub, &self.channels)?))
         })?;
         let stream =
             stream_header::Request::ProjectFile(v1::ProjectFileStream { directory: directory.into() });
         let (requests, replies) = route.open(host, person, stream).await.ok()?;
         requests.finish();
-        let host_stream_reply::Reply::ProjectFile(reply) = replies.one().await.ok()? else { return None };
+        let host_stream_reply::Reply::ProjectFile(reply) = replies.single_reply().await.ok()? else { return None };
         reply.has_directory.then_some((name, reply))
     }
 }

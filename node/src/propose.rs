@@ -27,7 +27,7 @@ pub(crate) async fn until_committed(
             Ok(applied) => return Ok(applied),
             Err(error) => error,
         };
-        if !may_pass(&error) || Instant::now() >= deadline {
+        if !is_transient(&error) || Instant::now() >= deadline {
             return Err(error);
         }
         tracing::debug!(%error, command = entry.command.name(), "proposed again");
@@ -37,7 +37,6 @@ pub(crate) async fn until_committed(
 }
 
 /// Whether another attempt may succeed: an election is in progress, or the answer was lost.
-// RENAME: is_transient
-pub(crate) const fn may_pass(error: &ProposeError) -> bool {
+pub(crate) const fn is_transient(error: &ProposeError) -> bool {
     matches!(error, ProposeError::NotLeader { .. } | ProposeError::Unknown(_))
 }

@@ -2,15 +2,15 @@
 //! The node's own tasks call the same functions.
 
 pub use crate::health::clock::{Clocks, is_off};
-pub use crate::hosts::sent_state::{Arrival, SentState, Touched};
+pub use crate::hosts::sent_state::{NewConnection, SentState, ChangedRunners};
 pub use crate::hosts::welcome::Periods;
-pub use crate::leader::judge::{RenewalDecision, RenewalReply, judge};
-pub use crate::leader::lease::{HostView, Leases, Moment, Renewal, RenewalAnswer, World};
+pub use crate::leader::judge::{RenewalDecision, RenewalReply, decide_renewal};
+pub use crate::leader::lease::{HostView, Leases, Moment, Renewal, RenewalAnswer, LeaseState};
 pub use crate::leader::membership::{Members, MembershipChange};
-pub use crate::leader::planning_input::{FORGOTTEN_HOSTS_WAIT, PlanningInput, StateClock, planning_input};
+pub use crate::leader::planning_input::{FORGOTTEN_HOSTS_WAIT, QueuePlan, StateClock, plan_queue};
 pub use crate::leader::speculative::placements;
 pub use crate::leader::trimming::Trimming;
-pub use crate::link::hello::{Refusal, check_cluster, hello_entry, known, outcome};
+pub use crate::link::hello::{Refusal, check_cluster, hello_entry, known_starts, outcome};
 pub use crate::link::ingest::{acknowledgement, report_entry};
 pub use stratavore_raft::MemberInfo;
 

@@ -19,8 +19,7 @@ pub(crate) fn find(name: &str) -> Result<TimeZone, Rejected> {
 }
 
 /// Returns the name as the time zone database spells it. An empty name stays empty.
-// RENAME: canonical_name
-pub(crate) fn spelled(name: &str) -> Result<String, Rejected> {
+pub(crate) fn canonical_name(name: &str) -> Result<String, Rejected> {
     let zone = find(name)?;
     Ok(zone.iana_name().filter(|_| !name.is_empty()).unwrap_or(name).to_owned())
 }

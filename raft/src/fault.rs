@@ -20,8 +20,7 @@ pub enum AlteredDigest {
     Kept,
     /// Updated to match the altered rows, so that only a comparison with other nodes detects the damage (rule P24 in docs/protocol.md).
     /// Simulates a bug that makes nodes apply an entry differently.
-    // RENAME: Recomputed
-    Fitted,
+    Recomputed,
 }
 
 /// What was changed.
@@ -63,7 +62,7 @@ fn rewrite(store: &StateDb, digest: AlteredDigest) -> io::Result<Vec<String>> {
         }
     }
     raw.write(batch).map_err(to_io)?;
-    if digest == AlteredDigest::Fitted {
+    if digest == AlteredDigest::Recomputed {
         let mut batch = WriteBatch::default();
         put_digest(raw, &mut batch, &store.load()?.digest())?;
         raw.write(batch).map_err(to_io)?;

@@ -23,14 +23,14 @@ pub mod stored;
 mod tests;
 mod types;
 
-pub use client::core::Stamp;
+pub use client::core::LeaderClock;
 pub use client::forward::serve::Caller;
 pub use client::handle::{Applied, ENTRY_BYTES_MAX, Handle, Leadership};
-pub use client::linearize::FRESH;
+pub use client::linearize::FRESHNESS_PERIOD;
 pub use client::propose::stamp;
 pub use cluster::backup::{BackupHeader, ReservedNode};
 pub use cluster::bootstrap::{BootstrapParams, bootstrap, prepare_learner};
-pub use cluster::inspect::known;
+pub use cluster::inspect::read_applied_state;
 pub use cluster::lost_quorum::recover_lost_quorum;
 pub use cluster::membership::{MemberInfo, MemberProgress, MembershipView};
 pub use cluster::presence::Presence;

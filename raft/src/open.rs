@@ -129,7 +129,7 @@ pub(crate) fn open_stores(layout: &Layout, identity: Identity) -> Result<Stores,
 
 /// Refuses a cluster version that is newer than this program, which would apply entries differently from the other nodes (rule P22).
 fn check_version(layout: &Layout, state: &StateStore) -> Result<(), OpenError> {
-    let known = stratavore_model::COMMAND_VERSION;
+    let known = stratavore_model::NEWEST_CLUSTER_VERSION;
     let found = state.image().state.cluster().map_or(0, |cluster| cluster.version);
     if found > known {
         return Err(OpenError::NewerCluster { dir: layout.root().to_path_buf(), found, known });

@@ -3,7 +3,7 @@
 //! A runner is *admitted* when it counts toward its project's limit on runners. Shared resources, such as licences, are counted for the
 //! whole cluster instead of per host.
 
-use stratavore_model::constraints::{Amounts, NOTHING, enough_for};
+use stratavore_model::constraints::{Amounts, NO_AMOUNTS, enough_for};
 use stratavore_model::{HostId, HostLoad, Millis, Need, RunnerId, RunnerRecord, misfit};
 
 use crate::planner::Planner;
@@ -25,7 +25,7 @@ pub(crate) fn place<'a>(
             == batch.len();
     if !fits
         && (now.since(first.created_at) < RESERVE_AFTER_MS
-            || count_fitting(view, first, batch.len(), &NOTHING, |_| HostLoad::default()) < batch.len())
+            || count_fitting(view, first, batch.len(), &NO_AMOUNTS, |_| HostLoad::default()) < batch.len())
     {
         return Vec::new();
     }
@@ -61,7 +61,7 @@ pub(crate) fn why_waiting(view: &View<'_>, runner: &RunnerRecord) -> Option<Stri
     let admitted = view.state.batch_of(runner).filter(|runner| runner.admitted).count();
     let fitting_now =
         count_fitting(view, runner, size, view.state.shared_in_use(), |index| view.hosts[index].1.clone());
-    let fitting_when_empty = count_fitting(view, runner, size, &NOTHING, |_| HostLoad::default());
+    let fitting_when_empty = count_fitting(view, runner, size, &NO_AMOUNTS, |_| HostLoad::default());
     if admitted < size {
         Some(format!(
             "quota_reached: {size} start together, and project {project} has quota for {admitted} of them"

@@ -206,7 +206,7 @@ fn ended_summary(runner: &RunnerRecord) -> String {
     if let (RESTART_LIMIT, Some(exit)) = (reason, &runner.exit) {
         text.push_str(&format!(
             ": {RESTARTS_MAX} restarts in a row did not help, and the last start {}",
-            exit.words()
+            exit.describe()
         ));
     }
     if runner.restart_wanted {
@@ -230,17 +230,17 @@ fn restart_note(runner: &RunnerRecord) -> String {
     let (Some(retry), Some(count)) = (&runner.retry, restart_count(runner)) else {
         return String::new();
     };
-    let how = retry.last.as_ref().map(|last| last.exit.words()).unwrap_or_default();
-    let by = if retry.setbacks > 0 { "" } else { " by its policy" };
+    let how = retry.last.as_ref().map(|last| last.exit.describe()).unwrap_or_default();
+    let by = if retry.involuntary_restarts > 0 { "" } else { " by its policy" };
     format!("; {count}{by}, the start before {how}")
 }
 
 /// If the runner is waiting before a restart, says why and for how long.
 fn backoff_summary(runner: &RunnerRecord, now: Millis) -> Option<String> {
-    let until = runner.backs_off(now)?;
+    let until = runner.backoff_until(now)?;
     let retry = runner.retry.as_ref()?;
     let count = restart_count(runner).unwrap_or_else(|| "the next start".into());
-    let how = retry.last.as_ref().map(|last| last.exit.words()).unwrap_or_default();
+    let how = retry.last.as_ref().map(|last| last.exit.describe()).unwrap_or_default();
     let seconds = until.since(now).div_ceil(1000);
     Some(format!(
         "{RESTART_BACKOFF}: its last start {how}; {count} comes in {seconds} s (`stratavore restart {}` starts it now)",
@@ -260,8 +260,7 @@ const NAMED_HOSTS_MAX: usize = 5;
 /// still be running there, so they cannot be placed yet (rule P30 in docs/protocol.md). Returns `None` if all hosts have reported. A
 /// *forgotten* host is one that joined after the restored backup was taken.
 #[must_use]
-// RENAME: describe_awaited_hosts
-pub fn awaited(state: &State) -> Option<String> {
+pub fn describe_awaited_hosts(state: &State) -> Option<String> {
     let hosts = state.unlisted_hosts().filter_map(|id| state.host(id));
     let (forgotten, known): (Vec<_>, Vec<_>) = hosts.partition(|host| state.is_forgotten(host));
     let all = forgotten.iter().chain(&known);
@@ -283,7 +282,7 @@ pub fn awaited(state: &State) -> Option<String> {
 
 /// A clause that explains why a runner from before a restore or recovery may wait although there is capacity. Empty for other runners.
 fn recovery_note(view: &View<'_>, runner: &RunnerRecord) -> &'static str {
-    if view.state.may_have_forgotten() && view.state.is_from_before(runner) {
+    if view.state.may_have_forgotten() && view.state.predates_recovery(runner) {
         "; runners from before a recovery wait a few seconds after an election, in case hosts connect that joined after \
          the restored state"
     } else {
@@ -303,7 +302,7 @@ fn pending_summary(
     let nowhere =
         !hosts.is_empty() && fits_nowhere(view.hosts.iter().map(|(host, _)| *host), &Need::of(runner));
     if !runner.admitted && !nowhere && !quota::never_fits(view.state, runner) {
-        return format!("quota_reached: {}", quota::no_place(view.state, project));
+        return format!("quota_reached: {}", quota::max_runners_message(view.state, project));
     }
     if let Some(why) = backoff_summary(runner, now) {
         return why;
@@ -311,8 +310,8 @@ fn pending_summary(
     if let Some(why) = crate::quota::why_waiting(view, runner, now).filter(|_| !nowhere) {
         return why;
     }
-    if view.state.may_live_unlisted(runner) {
-        let hosts = awaited(view.state).unwrap_or_default();
+    if view.state.may_run_on_unlisted_host(runner) {
+        let hosts = describe_awaited_hosts(view.state).unwrap_or_default();
         return format!(
             "recovery: it may run on one of the hosts that have not reported their runners since: {hosts}"
         );

@@ -24,7 +24,7 @@ mod reservation;
 mod score;
 mod view;
 
-pub use explain::{Explanation, HostVerdict, awaited, explain};
+pub use explain::{Explanation, HostVerdict, describe_awaited_hosts, explain};
 pub use filter::{Reason, describe};
 pub use plan::{ENTRIES_MAX, Plan, Unplaced, plan, plan_entries, plan_speculatively};
 pub use preview::Preview;

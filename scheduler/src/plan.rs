@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use stratavore_model::command::PLACEMENTS_MAX;
-use stratavore_model::{HostId, Millis, Need, ProjectName, REVISED_SINCE, RunnerId};
+use stratavore_model::{HostId, Millis, Need, ProjectName, VERSION_6, RunnerId};
 
 use crate::batch;
 use crate::filter::Reason;
@@ -33,8 +33,7 @@ pub struct Plan {
     /// The positions in `assign` at which the second and later log entries begin.
     entry_starts: Vec<usize>,
     /// Large runners that have waited long, each with the host whose free capacity is reserved until the runner fits.
-    // RENAME: reservations
-    pub kept: Vec<(RunnerId, HostId)>,
+    pub reservations: Vec<(RunnerId, HostId)>,
     /// Runners that were examined and not placed. Of many runners with the same need, only the first hundred of a project are examined.
     pub unplaced: Vec<Unplaced>,
     /// Whether more runners may be placeable. If so, the leader should plan again as soon as this plan is applied.
@@ -97,7 +96,7 @@ pub fn plan_entries(view: &View<'_>, now: Millis, entries: usize) -> Plan {
     free_slots = free_slots.saturating_sub(early.slots);
     let mut batches = BTreeSet::new();
     let mut placed: BTreeSet<_> = early.placed.iter().map(|(runner, _)| *runner).collect();
-    let mut plan = Plan { assign: early.placed, kept: early.reservations, ..Plan::default() };
+    let mut plan = Plan { assign: early.placed, reservations: early.reservations, ..Plan::default() };
     let mut queue = Queue::of(view.state, now);
     while let Some(next) = queue.next() {
         let runner = next.runner;
@@ -149,7 +148,7 @@ pub fn plan_entries(view: &View<'_>, now: Millis, entries: usize) -> Plan {
             Err(reasons) => plan.unplaced.push(Unplaced { runner: runner.id, reasons }),
         }
     }
-    if !(plan.full || plan.more) && view.state.is_at(REVISED_SINCE) {
+    if !(plan.full || plan.more) && view.state.is_at(VERSION_6) {
         lend_quota_places(&mut planner, &mut plan, now);
     }
     plan

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use stratavore_model::constraints::{Amounts, Condition, Group, count, enough_for};
+use stratavore_model::constraints::{Amounts, Condition, Group, adjust_amounts, enough_for};
 use stratavore_model::{HostId, Millis, Misfit, Need, RunnerRecord, fits_nowhere, session};
 
 use crate::candidates::{Candidates, HostCache, Hosts};
@@ -234,7 +234,7 @@ impl<'v, 'a> Planner<'v, 'a> {
     /// Adds a runner with this need to a host, and updates the cached candidates.
     pub(crate) fn take(&mut self, index: usize, need: &Need<'_>) -> HostId {
         self.hosts.take(index, need);
-        count(&mut self.shared, &need.constraints.shared, true);
+        adjust_amounts(&mut self.shared, &need.constraints.shared, true);
         if let Some(group) = &need.constraints.group {
             for set in self.candidates_by_group.get(group).into_iter().flatten() {
                 self.candidate_sets[*set].record_group_member(&self.hosts, index, group);

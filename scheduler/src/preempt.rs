@@ -9,7 +9,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use stratavore_model::command::{PLACEMENTS_MAX, Preempt};
-use stratavore_model::constraints::{Amounts, count, enough_for};
+use stratavore_model::constraints::{Amounts, adjust_amounts, enough_for};
 use stratavore_model::parking::{self, Victim};
 use stratavore_model::quota::Usage;
 use stratavore_model::{
@@ -38,8 +38,7 @@ pub struct Victims<'a> {
 impl Victims<'_> {
     /// The victims and their host as text, such as `web-1, web-2 on host-0`.
     #[must_use]
-    // RENAME: describe
-    pub fn words(&self) -> String {
+    pub fn describe(&self) -> String {
         let mut names: Vec<_> = self.runners.iter().map(|runner| runner.name.as_str()).collect();
         names.sort_unstable();
         format!("{} on {}", names.join(", "), self.host.name)
@@ -79,7 +78,7 @@ pub fn preemptions(view: &View<'_>, now: Millis) -> Vec<Preempt> {
             placed.insert(runner.id);
         }
     }
-    for (runner, host) in plan.kept {
+    for (runner, host) in plan.reservations {
         hosts.entry(host).and_modify(|projected| projected.reserved_for.push(runner));
     }
     let (mut found, mut last_failed) = (Vec::new(), None::<&RunnerRecord>);
@@ -167,7 +166,7 @@ impl<'a> Limits<'a> {
 
     fn take(&mut self, runner: &'a RunnerRecord) {
         self.quotas.take(&runner.project, &runner.spec);
-        count(&mut self.shared, &Need::of(runner).constraints.shared, true);
+        adjust_amounts(&mut self.shared, &Need::of(runner).constraints.shared, true);
     }
 }
 
@@ -306,7 +305,7 @@ impl Nominees {
     pub(crate) fn of(state: &State) -> Self {
         let mut nominated: Vec<_> = state.nominated().collect();
         nominated
-            .retain(|runner| !parking::waits_for_budget(state, runner) && !state.may_live_unlisted(runner));
+            .retain(|runner| !parking::waits_for_budget(state, runner) && !state.may_run_on_unlisted_host(runner));
         nominated.sort_by_key(|runner| (Reverse(runner.spec.priority), runner.queued));
         let mut nominees = Self::default();
         if nominated.is_empty() {
@@ -365,7 +364,7 @@ pub(crate) fn extend_summary(view: &View<'_>, runner: &RunnerRecord, summary: St
     let nominated = runner.marks.nominated.filter(|_| view.nominees.has(runner));
     let rest = if parking::waits_for_budget(state, runner) {
         "it goes on when that is raised, reset or renewed (`stratavore budget set`)".into()
-    } else if let Some(until) = runner.backs_off(now).filter(|_| why.is_some()) {
+    } else if let Some(until) = runner.backoff_until(now).filter(|_| why.is_some()) {
         format!("it goes on in {} s, on a host that has memory", until.since(now).div_ceil(1000))
     } else if let Some(host) = nominated.and_then(|id| state.host(id)) {
         let is_for_it = |it: &&RunnerRecord| it.marks.parked.and_then(|it| it.room_for) == Some(runner.id);
@@ -392,5 +391,5 @@ pub(crate) fn extend_summary(view: &View<'_>, runner: &RunnerRecord, summary: St
 }
 
 fn victims_with_verb(victims: &Victims<'_>) -> String {
-    format!("{} {}", victims.words(), if victims.runners.len() == 1 { "is" } else { "are" })
+    format!("{} {}", victims.describe(), if victims.runners.len() == 1 { "is" } else { "are" })
 }

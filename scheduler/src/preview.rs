@@ -27,8 +27,7 @@ impl Preview {
     ///
     /// # Errors
     /// The refusal that the real command would get.
-    // RENAME: apply_as
-    pub fn ask(&mut self, person: &Actor, command: Command) -> Result<Vec<RunnerId>, Rejected> {
+    pub fn apply_as(&mut self, person: &Actor, command: Command) -> Result<Vec<RunnerId>, Rejected> {
         match self.apply(person, command).into_result()? {
             Reply::Launched { runners, .. } => Ok(runners),
             _ => Ok(Vec::new()),
@@ -36,8 +35,7 @@ impl Preview {
     }
 
     /// Places runners as the leader would, until all of `runners` are placed or no more can be.
-    // RENAME: place_runners
-    pub fn settle(&mut self, runners: &[RunnerId]) {
+    pub fn place_runners(&mut self, runners: &[RunnerId]) {
         let waits = |state: &State, id: &RunnerId| {
             state.runner(*id).is_some_and(|runner| runner.state == RunnerState::Pending)
         };

@@ -7,9 +7,9 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
-use stratavore_model::constraints::{Amounts, count};
+use stratavore_model::constraints::{Amounts, adjust_amounts};
 use stratavore_model::queue::InOrder;
-use stratavore_model::{HostState, Millis, Need, QueuePlace, REVISED_SINCE, RunnerRecord, State};
+use stratavore_model::{HostState, Millis, Need, QueuePlace, VERSION_6, RunnerRecord, State};
 
 use crate::plan::QUOTA_WAITERS_MAX;
 use crate::reservation::RESERVE_AFTER_MS;
@@ -69,7 +69,7 @@ impl<'a> Queue<'a> {
     pub(crate) fn of(state: &'a State, now: Millis) -> Self {
         let projects = state.queues().filter_map(|(name, placed, rest)| {
             let project = state.project(name)?;
-            let served_at = if state.is_at(REVISED_SINCE) { project.served_at } else { now };
+            let served_at = if state.is_at(VERSION_6) { project.served_at } else { now };
             let (named_resources, infeasible_counts) = (state.resources_held(name).clone(), BTreeMap::new());
             Some(Project {
                 head: None,
@@ -84,7 +84,7 @@ impl<'a> Queue<'a> {
         let (mut capacity, mut named_resources) = ([0; 3], state.shared_resources().clone());
         for host in state.hosts().filter(|host| host.state == HostState::Ready) {
             capacity = sum(capacity, [host.slots.into(), host.cpu_milli.into(), host.memory_bytes.into()]);
-            count(&mut named_resources, &host.resources, true);
+            adjust_amounts(&mut named_resources, &host.resources, true);
         }
         let mut queue = Self {
             state,
@@ -123,7 +123,7 @@ impl<'a> Queue<'a> {
             let project = &mut self.projects[next.project];
             (project.placed, project.served_at) =
                 (sum(project.placed, next.runner.spec.resources()), self.now);
-            count(&mut project.named_resources, Need::of(next.runner).constraints.amounts(), true);
+            adjust_amounts(&mut project.named_resources, Need::of(next.runner).constraints.amounts(), true);
         }
         self.push_next_runner(next.project);
     }

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use stratavore_model::constraints::{NOTHING, count, enough_for};
+use stratavore_model::constraints::{NO_AMOUNTS, adjust_amounts, enough_for};
 use stratavore_model::queue::PRIORITY_STEP_MS;
 use stratavore_model::{HostId, HostLoad, HostRecord, Millis, Need, RunnerId, RunnerRecord, misfit};
 
@@ -91,7 +91,7 @@ pub(crate) fn reserve_shared<'a>(planner: &mut Planner<'_, 'a>, runner: &'a Runn
     let shared = &need.constraints.shared;
     if planner.runners_allowed_by_shared(&need) == 0
         && now.since(runner.created_at) >= RESERVE_AFTER_MS
-        && enough_for(shared, planner.view.state.shared_resources(), &NOTHING) > 0
+        && enough_for(shared, planner.view.state.shared_resources(), &NO_AMOUNTS) > 0
         && !planner.fits_nowhere(&need)
     {
         let all = planner.view.state.shared_resources();
@@ -99,7 +99,7 @@ pub(crate) fn reserve_shared<'a>(planner: &mut Planner<'_, 'a>, runner: &'a Runn
             .iter()
             .filter(|(name, needed)| planner.shared.get(*name).unwrap_or(&0) + *needed > all[*name])
             .collect();
-        count(&mut planner.shared, short, true);
+        adjust_amounts(&mut planner.shared, short, true);
     }
 }
 

@@ -58,9 +58,9 @@ impl<'a> View<'a> {
     /// for preempted sessions to stop, or waiting for a spending budget.
     pub(crate) fn may_start(&self, runner: &RunnerRecord, now: Millis) -> bool {
         let may_be_running =
-            self.state.may_live_unlisted(runner) || (self.expects_hosts && self.state.is_from_before(runner));
+            self.state.may_run_on_unlisted_host(runner) || (self.expects_hosts && self.state.predates_recovery(runner));
         !may_be_running
-            && runner.backs_off(now).is_none()
+            && runner.backoff_until(now).is_none()
             && !self.nominees.has(runner)
             && !parking::waits_for_budget(self.state, runner)
     }

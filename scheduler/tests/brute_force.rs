@@ -476,14 +476,14 @@ proptest! {
             let mut runners = Vec::new();
             for request in &requests {
                 let command = comparison.command(request);
-                let previewed = preview.ask(&lab::admin(), command.clone()).unwrap_or_default();
+                let previewed = preview.apply_as(&lab::admin(), command.clone()).unwrap_or_default();
                 prop_assert_eq!(&previewed, &comparison.launch(request, command));
                 runners.extend(previewed);
             }
             comparison.check_explanations();
             comparison.place();
             prop_assert!(!comparison.check_explanations(), "somebody waits who fits");
-            preview.settle(&runners);
+            preview.place_runners(&runners);
             for runner in runners.into_iter().filter(|_| policy == Policy::Spread) {
                 prop_assert_eq!(preview.state.runner(runner).unwrap().host, comparison.lab.state.runner(runner).unwrap().host);
             }

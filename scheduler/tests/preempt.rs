@@ -13,7 +13,7 @@ use stratavore_model::command::{
 };
 use stratavore_model::parking::{PROTECTED_MS, QUIET_MS};
 use stratavore_model::session::{self, Summary};
-use stratavore_model::spending::{Ask, Cost, GLOBAL, Period, Unit, UsageReport, Window};
+use stratavore_model::spending::{GrantRequest, Cost, GLOBAL, Period, Unit, UsageReport, Window};
 use stratavore_model::{Command, Exit, HostId, RunnerId, RunnerRecord, RunnerState, SessionSpec};
 use stratavore_scheduler::preempt::preemptions;
 use stratavore_scheduler::{View, explain, plan};
@@ -207,7 +207,7 @@ fn a_session_without_budget_is_parked_first_and_resumes_only_with_budget() {
     farm.set_budget(99);
     let (runner, host) = (farm.runner(blocked), farm.host);
     let (project, account, totals, limits) = Default::default();
-    let ask = Some(Ask { next: Cost { tokens: 100, micro_usd: 0 }, ..Ask::default() });
+    let ask = Some(GrantRequest { next: Cost { tokens: 100, micro_usd: 0 }, ..GrantRequest::default() });
     let (session, epoch) = (runner.spec.session.as_ref().unwrap().id, runner.epoch.unwrap());
     let report = UsageReport {
         session,

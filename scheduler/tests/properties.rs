@@ -129,7 +129,7 @@ fn loads_after(lab: &Lab, plan: &Plan) -> BTreeMap<HostId, HostLoad> {
         load.take(&need);
     }
     // A runner with a reservation counts as if it were placed there.
-    for (runner, host) in &plan.kept {
+    for (runner, host) in &plan.reservations {
         let load = loads.get_mut(host).unwrap();
         *load = load.with(&Need::of(lab.state.runner(*runner).unwrap()));
     }
@@ -176,7 +176,7 @@ proptest! {
             prop_assert_eq!(invariant::check_placed(&lab.state, host.id), vec![]);
         }
         // With a reservation, a second plan may reserve a different host and so free capacity on the first.
-        prop_assert!(!plan.kept.is_empty() || planned(&lab, policy).assign.is_empty(), "a second plan finds nothing");
+        prop_assert!(!plan.reservations.is_empty() || planned(&lab, policy).assign.is_empty(), "a second plan finds nothing");
     }
 
     #[test]
@@ -192,7 +192,7 @@ proptest! {
         let mut lab = build(&hosts, &requests);
         let mut plan = planned(&lab, policy);
         let view = View::of(&lab.state).with_policy(policy);
-        if let Some((runner, host)) = plan.assign.first().filter(|_| plan.kept.is_empty()) {
+        if let Some((runner, host)) = plan.assign.first().filter(|_| plan.reservations.is_empty()) {
             // The first runner was placed before the plan changed any load, so it must have got the best host.
             let explained = explain(&view, *runner, lab.now).unwrap();
             prop_assert!(explained.hosts[0].feasible);

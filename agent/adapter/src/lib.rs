@@ -31,7 +31,7 @@ use serde::{Deserialize, Serialize};
 pub use conversation::Conversation;
 pub use drive::terminal::accept_long_lines;
 pub use home::{Home, HomeFile};
-pub use order::Order;
+pub use order::ChatCommand;
 pub use readable::TranscriptEntry;
 pub use reader::{Reader, Summary};
 pub use run::{Start, has_own_route, run};

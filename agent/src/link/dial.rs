@@ -28,7 +28,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use super::followed::{FollowedIncarnation, is_decision};
+use super::followed::{FollowedIncarnation, proves_quorum};
 use crate::membership::{Gateway, Trust};
 use crate::shell::Input;
 use crate::streams::{PRIORITY_CONTROL, STREAMS_MAX};
@@ -195,7 +195,7 @@ impl Dialer {
                     match error {
                         DialError::LaterIncarnation(_) => findings.later.push(node),
                         DialError::ByNode { code, .. }
-                            if follows != ANY_INCARNATION && is_decision(&code) =>
+                            if follows != ANY_INCARNATION && proves_quorum(&code) =>
                         {
                             self.followed.record_answer();
                         }

@@ -20,7 +20,7 @@ use super::backoff::Backoff;
 use super::choose;
 use super::dial::{Dialer, Revoked, Welcomed, query_shell};
 use crate::shell::Input;
-use crate::supervisor::MoveKind;
+use crate::supervisor::FailoverCause;
 
 /// How many renewal periods a new node has to send its first grant; the current node had as many.
 const TRIAL_PERIODS: u32 = 2;
@@ -35,13 +35,13 @@ const EARLY_MAX: usize = 256;
 #[derive(Debug)]
 pub(super) struct Failover {
     task: JoinSet<Result<Box<Welcomed>, Revoked>>,
-    kind: MoveKind,
+    kind: FailoverCause,
     hello_sent: Arc<AtomicBool>,
 }
 
 impl Failover {
     /// Starts to search for a node to replace the node `current`. `hello_sent` says that an earlier attempt has already sent a hello.
-    pub(super) fn start(dialer: Dialer, current: u64, kind: MoveKind, hello_sent: bool) -> Self {
+    pub(super) fn start(dialer: Dialer, current: u64, kind: FailoverCause, hello_sent: bool) -> Self {
         let hello_sent = Arc::new(AtomicBool::new(hello_sent));
         let mut task = JoinSet::new();
         task.spawn(find_node(dialer, current, kind, Arc::clone(&hello_sent)));
@@ -54,14 +54,14 @@ impl Failover {
     }
 
     /// Whether a new failover of `kind` must replace this one. Only a failover from an unresponsive node also redials that same node.
-    pub(super) fn is_superseded_by(&self, kind: MoveKind) -> bool {
-        self.kind != MoveKind::Silent && kind == MoveKind::Silent
+    pub(super) fn is_superseded_by(&self, kind: FailoverCause) -> bool {
+        self.kind != MoveKind::Unresponsive && kind == MoveKind::Unresponsive
     }
 
     /// Whether this failover can be cancelled now that the current link has answered a renewal. That is so if it began because the link
     /// was unresponsive, and it has not sent a hello yet (rule P14).
     pub(super) fn is_obsolete(&self) -> bool {
-        self.kind == MoveKind::Silent && !self.has_sent_hello()
+        self.kind == MoveKind::Unresponsive && !self.has_sent_hello()
     }
 
     /// Whether a hello has been sent since the current link was established.
@@ -73,16 +73,16 @@ impl Failover {
 async fn find_node(
     dialer: Dialer,
     current: u64,
-    kind: MoveKind,
+    kind: FailoverCause,
     hello_sent: Arc<AtomicBool>,
 ) -> Result<Box<Welcomed>, Revoked> {
     let mut backoff = Backoff::default();
     loop {
         let mut order = choose::order(&dialer.trust.nodes, Some(current));
         // A node that has no leader or is stopping would be no better on a new connection.
-        order.retain(|node| kind == MoveKind::Silent || node.id != current);
+        order.retain(|node| kind == MoveKind::Unresponsive || node.id != current);
         if let Some(welcomed) = dialer.dial_round(order, &hello_sent).await? {
-            if kind == MoveKind::Leaving {
+            if kind == MoveKind::NodeStopping {
                 return Ok(Box::new(welcomed));
             }
             if let Some(tested) = test_with_renewal(&dialer, welcomed).await {

@@ -15,15 +15,13 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether a refusal with this code shows that the cluster is serving, because it takes a quorum to decide it.
 #[must_use]
-// RENAME: proves_quorum
-pub fn is_decision(code: &str) -> bool {
+pub fn proves_quorum(code: &str) -> bool {
     ["fenced", "stale_connection", "duplicate_host", "too_many"].contains(&code)
 }
 
 /// Whether another incarnation may be followed when no node of the current one has answered for this long.
 #[must_use]
-// RENAME: may_switch_incarnation
-pub const fn may_be_left(silent: Duration) -> bool {
+pub const fn may_switch_incarnation(silent: Duration) -> bool {
     silent.as_nanos() >= TIMEOUT.as_nanos()
 }
 
@@ -57,7 +55,7 @@ impl FollowedIncarnation {
 
     fn has_timed_out_at(&self, now: Instant) -> bool {
         let answered = *self.answered.lock().unwrap_or_else(PoisonError::into_inner);
-        may_be_left(now.saturating_duration_since(answered))
+        may_switch_incarnation(now.saturating_duration_since(answered))
     }
 }
 
@@ -67,9 +65,9 @@ mod tests {
 
     #[test]
     fn p1_a_refusal_by_the_followed_cluster_counts_as_an_answer() {
-        assert!(is_decision("duplicate_host") && is_decision("stale_connection"));
-        assert!(!is_decision("unavailable"), "a node without a leader decides nothing");
-        assert!(!is_decision("later_incarnation"), "that node is not of the followed incarnation");
+        assert!(proves_quorum("duplicate_host") && proves_quorum("stale_connection"));
+        assert!(!proves_quorum("unavailable"), "a node without a leader decides nothing");
+        assert!(!proves_quorum("later_incarnation"), "that node is not of the followed incarnation");
     }
 
     #[test]

@@ -83,7 +83,7 @@ impl LiveLink {
         let sinks =
             Sinks { serial, inputs, certificate, trust_updates, grants, connection: connection.clone() };
         tasks.spawn(sinks.read(reader, early));
-        sessions.connected(connection.clone());
+        sessions.set_connection(connection.clone());
         tasks.spawn(streams::accept(connection.clone(), sessions));
         Self {
             id: serial,

@@ -29,7 +29,7 @@ use crate::data_dir::DataDir;
 use crate::membership::Trust;
 use crate::sessions::Sessions;
 use crate::shell::Input;
-use crate::supervisor::{Move, MoveKind};
+use crate::supervisor::{FailoverRequest, FailoverCause};
 use backoff::{Backoff, STABLE_AFTER};
 use dial::{Dialer, Revoked, Welcomed};
 use failover::Failover;
@@ -44,8 +44,7 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest time between two attempts of a disconnected agent to reach a node: the longest backoff plus one failed handshake. A
 /// restored cluster waits longer than this for hosts that it does not know before it starts pending runners (rule P30 in
 /// docs/protocol.md).
-// RENAME: REDIAL_INTERVAL_MAX
-pub const SILENT_MAX: Duration = backoff::WAIT_MAX.saturating_add(dial::HANDSHAKE_TIMEOUT);
+pub const REDIAL_INTERVAL_MAX: Duration = backoff::WAIT_MAX.saturating_add(dial::HANDSHAKE_TIMEOUT);
 
 /// The arguments of [`Link::new`].
 #[derive(Debug)]
@@ -58,7 +57,7 @@ pub(crate) struct LinkParts {
     pub(crate) inputs: mpsc::Sender<Input>,
     pub(crate) sessions: Arc<Sessions>,
     /// Requests to find another link while the current one stays up.
-    pub(crate) failover_requests: mpsc::Receiver<Move>,
+    pub(crate) failover_requests: mpsc::Receiver<FailoverRequest>,
 }
 
 /// The task that owns the connection.
@@ -77,7 +76,7 @@ pub(crate) struct Link {
 /// An event on an established link.
 enum LinkUpdate {
     Ended(End),
-    Move(Move),
+    Move(FailoverRequest),
     Found(Option<Result<Box<Welcomed>, Revoked>>),
     /// A grant arrived. It allows a host without runners to pause its renewals for this long.
     Granted(Duration),
@@ -225,7 +224,7 @@ impl Link {
             end = link.ended() => LinkUpdate::Ended(end),
             Some(requested) = parts.failover_requests.recv() => LinkUpdate::Move(requested),
             () = liveness.unresponsive() => {
-                LinkUpdate::Move(Move { reason: "the node does not respond".into(), kind: MoveKind::Silent })
+                LinkUpdate::Move(FailoverRequest { reason: "the node does not respond".into(), kind: MoveKind::Unresponsive })
             }
             found = found => LinkUpdate::Found(found),
             Ok(()) = link.granted.changed() => LinkUpdate::Granted(Duration::from_millis((*link.granted.borrow()).into())),
@@ -236,7 +235,7 @@ impl Link {
     }
 
     /// Starts a failover. The current link stays up until another node has answered (rule P17).
-    fn start_failover(&mut self, requested: &Move) {
+    fn start_failover(&mut self, requested: &FailoverRequest) {
         let Some(current_node) = self.current.as_ref().map(|link| link.node) else { return };
         // A failover in progress continues, unless it skips the current node and the link has now become unresponsive: then a new
         // connection to that same node may help.

@@ -43,8 +43,7 @@ const EXIT_POLLS_MAX: u32 = 100;
 pub enum Adoption {
     Live(Client),
     /// The runner is running, but its shim is unreachable. The observation is built from the files in the directory.
-    // RENAME: Unresponsive
-    Silent {
+    Unresponsive {
         observation: v1::Observation,
         cause: String,
     },
@@ -61,8 +60,7 @@ pub enum AdoptError {
     #[error("the runner's directory cannot be read")]
     Io(#[from] io::Error),
     #[error("the shim is just starting or exiting; try again")]
-    // RENAME: InTransition
-    Between,
+    InTransition,
     /// The data directory is a copy, and the shim belongs to the agent of the original. Nothing is changed.
     #[error(
         "the shim of this epoch (pid {pid}) belongs to another agent that runs: this directory is a copy"
@@ -98,19 +96,19 @@ impl Launcher {
                 Err(error) => {
                     cause = chain(&error);
                     // The shim has already had the full request timeout; more attempts would only delay the agent.
-                    if matches!(error, ClientError::Mute) {
+                    if matches!(error, ClientError::Timeout) {
                         break;
                     }
                 }
             }
         }
-        let Some(identity) = Identity::read(dir)? else { return Err(AdoptError::Between) };
+        let Some(identity) = Identity::read(dir)? else { return Err(AdoptError::InTransition) };
         if let Some(record) = exit::read(dir)? {
             // The runner has ended and its record is on disk, so the unreachable shim has nothing left to do.
             signal_process(identity.pid, identity.start_ticks, Signal::KILL);
             return Ok(record.observation.map_or(Adoption::Empty, Adoption::Exited));
         }
-        Ok(Adoption::Silent { observation: unresponsive::observation(&identity), cause })
+        Ok(Adoption::Unresponsive { observation: unresponsive::observation(&identity), cause })
     }
 
     /// The directory in which the running shim of `dir` writes its files; `None` when no shim runs. That is another directory if the
@@ -134,7 +132,7 @@ impl Launcher {
             // A dying shim releases its lock a moment before it exits.
             tokio::time::sleep(sweep::PAUSE).await;
         }
-        Err(AdoptError::Between)
+        Err(AdoptError::InTransition)
     }
 
     /// Reads a directory whose shim is not running. `lock` keeps a new shim out meanwhile.
@@ -184,8 +182,7 @@ impl Launcher {
     ///
     /// # Errors
     /// File system errors.
-    // RENAME: record_unknown_end
-    pub async fn lose(&self, dir: &Path, key: &RunnerKey) -> io::Result<v1::Observation> {
+    pub async fn record_unknown_end(&self, dir: &Path, key: &RunnerKey) -> io::Result<v1::Observation> {
         fs::create_dir_all(dir)?;
         self.record_dead_shim(dir, &Identity::unknown(key, self.boot_id())).await
     }
@@ -195,8 +192,7 @@ impl Launcher {
 ///
 /// # Errors
 /// File system errors.
-// RENAME: store_exit_record
-pub fn settle(dir: &Path, ended: &v1::Observation) -> io::Result<()> {
+pub fn store_exit_record(dir: &Path, ended: &v1::Observation) -> io::Result<()> {
     let record = Record { observation: Some(ended.clone()), ..Default::default() };
     let is_stored = home::import_files(dir, Some(&record))?.is_some() || exit::read(dir)?.is_some();
     if is_stored { Ok(()) } else { persist(dir, ended) }

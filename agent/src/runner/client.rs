@@ -35,8 +35,7 @@ pub enum ClientError {
     #[error("refused ({code}): {message}")]
     Refused { code: String, message: String },
     #[error("the shim did not answer within {} s", ANSWER_TIMEOUT.as_secs())]
-    // RENAME: Timeout
-    Mute,
+    Timeout,
     #[error("the shim's socket failed")]
     Io(#[from] io::Error),
     #[error("the shim sent what this agent does not understand: {0}")]
@@ -194,7 +193,7 @@ impl Client {
         self.requests.send(Request { frame, reply }).await.map_err(|_| ClientError::Gone)?;
         match tokio::time::timeout(ANSWER_TIMEOUT, answer).await {
             Ok(answer) => answer.map_err(|_| ClientError::Gone)?,
-            Err(_) => Err(ClientError::Mute),
+            Err(_) => Err(ClientError::Timeout),
         }
     }
 }
@@ -270,7 +269,7 @@ impl Connection {
         let hello = wire::Hello { protocol_min: PROTOCOL_MIN, protocol_max: PROTOCOL_MAX };
         connection.send(&wire::frame(kind::HELLO, &hello)).await?;
         let greeting = tokio::time::timeout(ANSWER_TIMEOUT, connection.receive()).await;
-        let (frame_kind, body) = greeting.map_err(|_| ClientError::Mute)??;
+        let (frame_kind, body) = greeting.map_err(|_| ClientError::Timeout)??;
         match frame_kind {
             kind::WELCOME => Ok((connection, decode(&body)?)),
             kind::REFUSED => Err(refusal(&body)?),

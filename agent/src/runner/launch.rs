@@ -69,8 +69,7 @@ pub enum StartError {
     #[error("the shim did not start: {0}")]
     Shim(String),
     #[error("the shim did not say that it is ready within {} s", READY_TIMEOUT.as_secs())]
-    // RENAME: Timeout
-    Mute,
+    Timeout,
     #[error("the shim started but its socket does not answer")]
     Connect(#[source] ClientError),
 }
@@ -169,7 +168,7 @@ impl Launcher {
             Err(error) => return Err(StartError::Spawn(error)),
         }
         let readiness = tokio::time::timeout(READY_TIMEOUT, self.create_shim(zygote, &key, &order)).await;
-        let readiness = readiness.map_err(|_| StartError::Mute)?.map_err(StartError::Spawn)?;
+        let readiness = readiness.map_err(|_| StartError::Timeout)?.map_err(StartError::Spawn)?;
         if readiness.taken {
             return Err(StartError::Exists);
         }

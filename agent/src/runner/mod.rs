@@ -19,7 +19,7 @@ mod sweep;
 mod unresponsive;
 mod zygote;
 
-pub use adopt::{AdoptError, Adoption, remove_dir, settle};
+pub use adopt::{AdoptError, Adoption, remove_dir, store_exit_record};
 pub use attach::Attachment;
 pub use client::{Client, ClientError};
 pub use dead_shim::DeadShim;

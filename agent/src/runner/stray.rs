@@ -16,8 +16,7 @@ use crate::shim::identity::Identity;
 impl Launcher {
     /// Writes an identity file under the directory `runners` for every running shim of this host that has none. A shim for which that
     /// fails keeps running.
-    // RENAME: recover_stray_shims
-    pub fn take_back(&self, runners: &Path) {
+    pub fn recover_stray_shims(&self, runners: &Path) {
         for (pid, key, home) in home::shims() {
             let dir = runners.join(key.to_string());
             let known = home::is_same(&home, &dir) && matches!(Identity::read(&dir), Ok(Some(_)));

@@ -8,7 +8,7 @@ use std::time::Duration;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 use crate::shim::fence::cgroup::Leaf;
-use crate::shim::fence::descendants::{Stat, all, descendants, named};
+use crate::shim::fence::descendants::{Stat, all, descendants, describe_living};
 use crate::shim::identity::Identity;
 
 /// Interval between checks for a dead shim's remaining processes.
@@ -42,7 +42,7 @@ pub(super) async fn sweep(identity: &Identity) -> Vec<String> {
             leaf.kill();
         }
         let remaining = remaining_processes(identity, leaf.as_ref());
-        if named(&remaining).is_empty() {
+        if describe_living(&remaining).is_empty() {
             if let Some(leaf) = &leaf {
                 leaf.remove();
             }
@@ -54,7 +54,7 @@ pub(super) async fn sweep(identity: &Identity) -> Vec<String> {
         }
         tokio::time::sleep(PAUSE).await;
     }
-    named(&remaining_processes(identity, leaf.as_ref()))
+    describe_living(&remaining_processes(identity, leaf.as_ref()))
 }
 
 /// The runner's processes: those in its leaf, those with its id and epoch in their environment, those in its command's Unix session,

@@ -36,8 +36,7 @@ impl Launcher {
     ///
     /// # Errors
     /// When the directory cannot be read.
-    // RENAME: signal_shim
-    pub fn end(&self, dir: &Path, force: bool) -> io::Result<bool> {
+    pub fn signal_shim(&self, dir: &Path, force: bool) -> io::Result<bool> {
         let identity = Identity::read(dir)?.filter(|identity| identity.boot_id == self.boot_id());
         let signal = if force { Signal::KILL } else { Signal::TERM };
         Ok(identity.is_some_and(|identity| signal_process(identity.pid, identity.start_ticks, signal)))

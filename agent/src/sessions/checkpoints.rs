@@ -120,8 +120,7 @@ impl Sessions {
     }
 
     /// Stores a project directory of this host for a session whose own host lacks it. Returns the checkpoint as JSON.
-    // RENAME: store_for_other_host
-    pub(crate) async fn lend(&self, source: LendStream) -> Result<Vec<u8>, Error> {
+    pub(crate) async fn store_for_other_host(&self, source: LendStream) -> Result<Vec<u8>, Error> {
         let gateway = self.gateway(&source.session, names::number(source.epoch.unwrap_or_default()));
         let (owner, lock) =
             (Owner::of(self.account(&source.person, source.isolated).await?.as_ref()), self.lock_of("lent"));

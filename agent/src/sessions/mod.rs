@@ -47,7 +47,7 @@ use owner::Owner;
 pub(crate) use programs::features;
 use session_dir::{RunPlan, SessionDir};
 use session_run::SessionRun;
-pub(crate) use vouch::Voucher;
+pub(crate) use vouch::RunnerAuthenticator;
 
 use crate::account::{Account, Accounts};
 use crate::config::AgentSection;
@@ -78,7 +78,7 @@ pub(crate) struct Sessions {
     notes: NoteQueue,
     pub(crate) inbox: questions::Inbox,
     meter: Meter,
-    voucher: Voucher,
+    voucher: RunnerAuthenticator,
     /// One lock for each session and project. Any task that works on a session's directory holds the session's lock, and a session
     /// run holds it from start to end.
     locks: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
@@ -104,7 +104,7 @@ impl Sessions {
         accounts: Accounts,
         features: Vec<String>,
         gauge: Gauge,
-        voucher: Voucher,
+        voucher: RunnerAuthenticator,
     ) -> Arc<Self> {
         let sessions = Arc::new(Self {
             meter: Meter::new(stratavore_proxy::Dir(registry.dir().root().join(proxy::DIRECTORY))),
@@ -144,8 +144,7 @@ impl Sessions {
     }
 
     /// Makes all further calls use this connection.
-    // RENAME: set_connection
-    pub(crate) fn connected(&self, connection: quinn::Connection) {
+    pub(crate) fn set_connection(&self, connection: quinn::Connection) {
         self.link.send_replace(Some(connection));
     }
 
@@ -166,13 +165,12 @@ impl Sessions {
         let (accounts, person) = (self.accounts.clone(), person.to_owned());
         let failed =
             |error| Error::Failed(format!("its person cannot have an account on this host: {error}"));
-        blocking(move || accounts.of(&person).map(Some).map_err(failed)).await
+        blocking(move || accounts.ensure_account(&person).map(Some).map_err(failed)).await
     }
 
     /// Prepares the start request of any runner: its Unix account, its API keys and, if it has one, its session. Returns the
     /// account's uid. The call is idempotent.
-    // RENAME: prepare_start
-    pub(crate) async fn begin(
+    pub(crate) async fn prepare_start(
         self: &Arc<Self>,
         key: &RunnerKey,
         start: &mut v1::RunnerStart,
@@ -258,8 +256,7 @@ impl Sessions {
 
     /// The newest run of a session, for a user's command such as `exec` or `rewind`. If no program runs in the session, the
     /// returned guard locks the session's directory.
-    // RENAME: newest_run
-    pub(crate) async fn visit(
+    pub(crate) async fn newest_run(
         self: &Arc<Self>,
         session: &str,
     ) -> Result<(Arc<SessionRun>, Option<OwnedMutexGuard<()>>), Error> {

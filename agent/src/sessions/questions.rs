@@ -56,8 +56,7 @@ struct OpenQuestion {
 }
 
 impl Inbox {
-    // RENAME: full_text
-    pub(crate) fn whole(&self, id: &str) -> Option<QuestionReply> {
+    pub(crate) fn full_text(&self, id: &str) -> Option<QuestionReply> {
         locked(&self.waiting).get(id).map(|waiting| waiting.full_text.clone())
     }
 }

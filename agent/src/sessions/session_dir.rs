@@ -158,7 +158,7 @@ impl SessionDir {
     /// The path at which the runner reads the plan.
     pub(super) fn published(&self, epoch: u64) -> PathBuf {
         match self.owner.account() {
-            Some(account) => account.stays(&self.session).join(format!("{epoch}.json")),
+            Some(account) => account.messages_dir(&self.session).join(format!("{epoch}.json")),
             None => self.plan(epoch),
         }
     }
@@ -179,7 +179,7 @@ impl SessionDir {
 
     /// Removes the copies of its plans.
     pub(super) fn unpublish(&self) -> std::io::Result<()> {
-        self.accounts().iter().try_for_each(|account| remove(&account.stays(&self.session)))
+        self.accounts().iter().try_for_each(|account| remove(&account.messages_dir(&self.session)))
     }
 
     pub(super) fn all(dir: &DataDir) -> Vec<Self> {
@@ -250,7 +250,7 @@ impl SessionDir {
 /// Writes the copy of a plan for an isolated runner, and creates its progress file. The account owns both files, because a process
 /// under that account writes progress too. It cannot write to the directory, so it cannot replace them with symlinks.
 fn publish(path: &Path, plan: &[u8], uid: u32) -> std::io::Result<()> {
-    account::make(&path.with_file_name(""), (0, uid), 0o750)?;
+    account::create_owned_dir(&path.with_file_name(""), (0, uid), 0o750)?;
     let open = |path: &Path| {
         let file = fs::File::options().create(true).append(true).mode(0o600).open(path)?;
         fchown(&file, Some(uid), Some(uid)).map(|()| file)

@@ -23,7 +23,7 @@ use super::journal::{Journal, SECRET_BYTES_MIN, redact};
 use super::pressure::Rank;
 use super::{Error, Gateway, RunPlan, SessionDir, Sessions, blocking, locked, memory, now_ms, prepare};
 use crate::epoch::RunnerKey;
-use crate::ledger::unstarted;
+use crate::ledger::read_unstarted_exit;
 use crate::shim::exit;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -159,7 +159,7 @@ fn runner_state(sessions: &Sessions, plan: &RunPlan) -> Option<RunnerState> {
     }
     let dir = data.runner(&key);
     let has_ended =
-        !dir.exists() || matches!(exit::read(&dir), Ok(Some(_))) || unstarted(data, &key).is_some();
+        !dir.exists() || matches!(exit::read(&dir), Ok(Some(_))) || read_unstarted_exit(data, &key).is_some();
     (!has_ended).then_some(RunnerState::Starting)
 }
 

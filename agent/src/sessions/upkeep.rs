@@ -45,7 +45,7 @@ pub(super) async fn run(sessions: Arc<Sessions>, initial_features: Vec<String>) 
             reported_features.clone_from(&initial_features);
         }
         let dir = sessions.registry.dir().clone();
-        let scanned = blocking(move || Ok((SessionDir::all(&dir), Disk::new(dir.root()).lacks() > 0))).await;
+        let scanned = blocking(move || Ok((SessionDir::all(&dir), Disk::new(dir.root()).bytes_to_free() > 0))).await;
         let Ok((session_dirs, is_disk_full)) = scanned else { continue };
         let words = programs.features(&sessions.config.programs).await;
         if words != reported_features
@@ -129,7 +129,7 @@ impl Sessions {
         for (since, stored, session_dir) in resting.await.unwrap_or_default() {
             let Ok(_guard) = self.lock_of(&session_dir.session).try_lock_owned() else { continue };
             let is_old = now_ms().saturating_sub(since) > u64::from(self.config.retain_days) * DAY_MS;
-            let done = if is_old || Disk::new(self.registry.dir().root()).lacks() > 0 {
+            let done = if is_old || Disk::new(self.registry.dir().root()).bytes_to_free() > 0 {
                 self.evict(&session_dir).await
             } else if !stored {
                 self.upload_missing_runs(&session_dir).await

@@ -55,20 +55,19 @@ const UNAUTHENTICATED: &str = "16";
 type Body = StreamBody<futures::stream::Iter<std::vec::IntoIter<Result<Frame<Bytes>, Infallible>>>>;
 
 /// Creates and checks the proofs that runners authenticate with.
-// RENAME: RunnerAuthenticator
-pub(crate) struct Voucher {
+pub(crate) struct RunnerAuthenticator {
     socket: String,
     key: Vec<u8>,
     calls: Semaphore,
 }
 
-impl std::fmt::Debug for Voucher {
+impl std::fmt::Debug for RunnerAuthenticator {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Voucher").field("socket", &self.socket).finish_non_exhaustive()
     }
 }
 
-impl Voucher {
+impl RunnerAuthenticator {
     /// The key is kept in a file, since runners outlive the agent.
     pub(crate) fn open(dir: &DataDir, host: &str) -> io::Result<Self> {
         let path = dir.root().join(KEY_FILE);

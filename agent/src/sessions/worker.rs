@@ -145,7 +145,7 @@ fn serve() -> io::Result<()> {
     // This process has inherited the agent's protection from the OOM killer. It gives that up, because the account controls the
     // size of the files that it reads.
     set_score(rustix::process::getpid().as_raw_pid(), COMMAND_SCORE);
-    account::enter(uid)?;
+    account::switch_user(uid)?;
     // Some jobs carry the values of secrets, to keep them out of stored files, so the account must not be able to read this
     // process's memory.
     rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?;

@@ -7,8 +7,7 @@ use stratavore_proto::v1;
 /// The highest number that the cluster has seen, if that is why it refused the connection; else 0. The number is parsed from the end of
 /// the message, because nodes of the first release report it only there.
 #[must_use]
-// RENAME: highest_used_connection
-pub fn used_connection(refused: &v1::Refused) -> u64 {
+pub fn highest_used_connection(refused: &v1::Refused) -> u64 {
     let last = refused.message.rsplit(' ').next().filter(|_| refused.code == "stale_connection");
     last.and_then(|number| number.parse().ok()).unwrap_or(0)
 }
@@ -21,7 +20,7 @@ mod tests {
     fn p14_a_refusal_names_the_highest_used_connection_number() {
         let message = "connection 3 is not the newest, 17".to_owned();
         let stale = v1::Refused { code: "stale_connection".into(), message, ..Default::default() };
-        assert_eq!(used_connection(&stale), 17);
-        assert_eq!(used_connection(&v1::Refused { code: "too_many".into(), ..stale }), 0);
+        assert_eq!(highest_used_connection(&stale), 17);
+        assert_eq!(highest_used_connection(&v1::Refused { code: "too_many".into(), ..stale }), 0);
     }
 }

@@ -15,7 +15,7 @@ use super::runner::Context;
 use crate::epoch::RunnerKey;
 use crate::runner::ClientError;
 use crate::shim::wire;
-use crate::supervisor::{Deadline, RunnerEvent, ShimLease, Terms};
+use crate::supervisor::{Deadline, RunnerEvent, ShimLease, DisconnectPolicy};
 
 /// A deadline to send to a shim. The shim accepts one that is earlier than its current one only with `lower`.
 #[derive(Debug, Clone, Copy)]
@@ -76,13 +76,13 @@ pub(super) async fn deliver(context: Arc<Context>, key: RunnerKey) {
                 None
             }
         };
-        context.send_event(&key, RunnerEvent::Leased(leased)).await;
+        context.send_event(&key, RunnerEvent::LeaseReported(leased)).await;
     }
 }
 
 /// Converts a shim's answer. A shim that is too old to support deadlines has no lease, and counts as one that keeps its runner running.
 pub(super) fn shim_lease(lease: Option<wire::Lease>) -> ShimLease {
     let lease = lease.unwrap_or(wire::Lease { deadline_ns: 0, keep: true, hold_ms: 0 });
-    let terms = Terms { keep: lease.keep, hold_ms: lease.hold_ms };
+    let terms = DisconnectPolicy { keep: lease.keep, hold_ms: lease.hold_ms };
     ShimLease { deadline: Deadline::from_wire(lease.deadline_ns), terms }
 }

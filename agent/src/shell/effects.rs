@@ -31,15 +31,15 @@ impl Shell {
         for effect in std::mem::take(&mut self.out) {
             let context = || Arc::clone(&self.context);
             match effect {
-                Effect::Intend { keys, seen } => self.ops.push(Op::RecordIntents { keys, seen }),
-                Effect::Conclude { key, state, reason } => {
+                Effect::RecordIntents { keys, seen } => self.ops.push(Op::RecordIntents { keys, seen }),
+                Effect::EndUnstarted { key, state, reason } => {
                     self.ops.push(Op::EndUnstarted { key, state, reason })
                 }
-                Effect::Discard { key } => self.ops.push(Op::Discard { key }),
+                Effect::DiscardIntent { key } => self.ops.push(Op::Discard { key }),
                 Effect::Spawn { key, start, deadline } => {
                     self.tasks.spawn(runner::start(context(), key, *start, deadline));
                 }
-                Effect::Lease { key, deadline, lower } => {
+                Effect::SetDeadline { key, deadline, lower } => {
                     if self.context.deadlines.want(&key, deadline, lower) {
                         self.tasks.spawn(deadlines::deliver(context(), key));
                     }
@@ -47,19 +47,19 @@ impl Shell {
                 Effect::Stop { key, force, reason } => {
                     self.tasks.spawn(runner::stop(context(), key, force, reason));
                 }
-                Effect::Reap { key } => {
+                Effect::DismissShim { key } => {
                     self.tasks.spawn(runner::dismiss_shim(context(), key));
                 }
-                Effect::Recall { key } => {
+                Effect::RereadExit { key } => {
                     self.tasks.spawn(runner::reread_exit(context(), key));
                 }
                 Effect::Send(message) => self.send(*message),
                 Effect::ReportLoad => self.report_load(),
-                Effect::Move(request) => {
+                Effect::Failover(request) => {
                     // If the queue is full, a failover has been requested already.
                     let _full = self.failover_requests.try_send(request);
                 }
-                Effect::Finish(finish) => self.finish = Some(finish),
+                Effect::Exit(finish) => self.finish = Some(finish),
             }
         }
     }

@@ -33,10 +33,10 @@ use crate::ledger::{BatchResult, Ledger, Op};
 use crate::registry::Registry;
 use crate::runner::Launcher;
 use crate::sessions::Sessions;
-use connection_numbers::used_connection;
+use connection_numbers::highest_used_connection;
 use pause_detector::PauseDetector;
 
-use crate::supervisor::{self, Core, Effect, Finish, LinkEvent, Move, RunnerEvent};
+use crate::supervisor::{self, Core, Effect, HaltCause, LinkEvent, FailoverRequest, RunnerEvent};
 
 /// The capacity of the shell's input queue. Senders wait when it is full; each runner has at most one event in flight.
 pub(crate) const INPUTS_MAX: usize = 1024;
@@ -80,7 +80,7 @@ pub(crate) enum Input {
     /// Every node refuses this host's key.
     Revoked,
     /// Stop every runner, then exit.
-    Halt(Finish),
+    Halt(HaltCause),
     /// The shim of a runner whose end the cluster has acknowledged has exited.
     ShimExited(RunnerKey),
     /// The directory of such a runner was removed.
@@ -98,7 +98,7 @@ pub(crate) struct ShellParts {
     pub(crate) registry: Arc<Registry>,
     pub(crate) sessions: Arc<Sessions>,
     /// Requests a failover to another node.
-    pub(crate) failover_requests: mpsc::Sender<Move>,
+    pub(crate) failover_requests: mpsc::Sender<FailoverRequest>,
 }
 
 /// How the shell ended.
@@ -107,7 +107,7 @@ pub(crate) enum Ending {
     /// The agent was told to exit; its runners keep running.
     RunnersKept,
     /// The agent stopped all of its runners.
-    Finished(Finish),
+    Finished(HaltCause),
 }
 
 /// The link as the shell sees it.
@@ -133,13 +133,13 @@ pub(crate) struct Shell {
     /// Requests for a hello that wait until a new connection number is on disk.
     hellos: Vec<oneshot::Sender<v1::Hello>>,
     context: Arc<runner::Context>,
-    failover_requests: mpsc::Sender<Move>,
+    failover_requests: mpsc::Sender<FailoverRequest>,
     link: Option<Link>,
     tasks: JoinSet<()>,
     disk_full: bool,
     /// When the next spare runner directory is created.
     refill_at: Option<Instant>,
-    finish: Option<Finish>,
+    finish: Option<HaltCause>,
     pause_detector: PauseDetector,
     /// The highest connection number that the cluster has refused as already used.
     highest_used: u64,
@@ -263,7 +263,7 @@ impl Shell {
             // A refusal can arrive in place of a welcome, so it counts even though its link is not the current one.
             Input::Message(_, refused @ FromNode::Refused(_)) => {
                 if let FromNode::Refused(refused) = &refused {
-                    self.highest_used = self.highest_used.max(used_connection(refused));
+                    self.highest_used = self.highest_used.max(highest_used_connection(refused));
                 }
                 supervisor::on_message(&mut self.core, refused, now_ns, &mut self.out);
             }
@@ -353,7 +353,7 @@ impl Shell {
 
     /// Prepares to exit after every runner has ended. Their exit records are on disk, so the shims may exit too, even if the cluster
     /// has not acknowledged the ends.
-    async fn dismiss_shims_and_flush(&mut self, finish: Finish) -> Ending {
+    async fn dismiss_shims_and_flush(&mut self, finish: HaltCause) -> Ending {
         let dismissals = self.context.registry.drain().into_iter().map(|(key, client)| async move {
             if let Err(error) = dismiss(client).await {
                 warn!(runner = %key, error = chain(&error), "an ended runner's shim does not exit");

@@ -86,7 +86,7 @@ pub(super) async fn start(
     mut start: v1::RunnerStart,
     deadline: Deadline,
 ) {
-    let uid = match Box::pin(context.sessions.begin(&key, &mut start)).await {
+    let uid = match Box::pin(context.sessions.prepare_start(&key, &mut start)).await {
         Ok(uid) => uid,
         Err(error) => {
             return context.send_event(&key, RunnerEvent::StartDeferred { cause: error.to_string() }).await;
@@ -117,7 +117,7 @@ pub(super) async fn start(
         }
         Err(StartError::Failed(report)) => context.send_event(&key, RunnerEvent::Observed(*report)).await,
         // The command may be running, so the directory must be read.
-        Err(StartError::Exists | StartError::Mute | StartError::Connect(_)) => readopt(context, key).await,
+        Err(StartError::Exists | StartError::Timeout | StartError::Connect(_)) => readopt(context, key).await,
         Err(error) => context.send_event(&key, RunnerEvent::StartDeferred { cause: cause_of(&error) }).await,
     }
 }
@@ -156,7 +156,7 @@ pub(super) async fn relay_reports(context: Arc<Context>, key: RunnerKey, client:
             return;
         }
         if !std::mem::replace(&mut lease_reported, true) {
-            context.send_event(&key, RunnerEvent::Leased(Some(lease))).await;
+            context.send_event(&key, RunnerEvent::LeaseReported(Some(lease))).await;
         }
         if watch.changed().await.is_err() {
             break;
@@ -171,7 +171,7 @@ pub(super) async fn relay_reports(context: Arc<Context>, key: RunnerKey, client:
 /// elsewhere.
 async fn store_exit_record(context: &Context, key: &RunnerKey, ended: v1::Observation) {
     let dir = context.registry.dir().runner(key);
-    let settled = tokio::task::spawn_blocking(move || runner::settle(&dir, &ended)).await;
+    let settled = tokio::task::spawn_blocking(move || runner::store_exit_record(&dir, &ended)).await;
     if let Ok(Err(error)) = settled {
         warn!(runner = %key, %error, "the runner's output cannot be copied into the data directory");
     }
@@ -188,7 +188,7 @@ pub(super) async fn readopt(context: Arc<Context>, key: RunnerKey) {
                     context.send_event(&key, RunnerEvent::Readopted(report)).await;
                 }
                 if let Some(force) = context.stops.due(&key)
-                    && let Err(error) = context.launcher.end(&context.registry.dir().runner(&key), force)
+                    && let Err(error) = context.launcher.signal_shim(&context.registry.dir().runner(&key), force)
                 {
                     warn!(runner = %key, %error, "the runner cannot be stopped yet");
                 }
@@ -224,10 +224,10 @@ pub(super) async fn stop(context: Arc<Context>, key: RunnerKey, force: bool, rea
         let Some(client) = context.registry.client(&key) else { return context.stops.insert(&key, force) };
         match client.stop(force, &reason).await {
             Ok(()) | Err(ClientError::Gone) => return,
-            Err(ClientError::Mute) if since.elapsed() > STOP_TIMEOUT => {
+            Err(ClientError::Timeout) if since.elapsed() > STOP_TIMEOUT => {
                 warn!(runner = %key, "the shim does not answer the stop request and is killed");
                 let dir = context.registry.dir().runner(&key);
-                if context.launcher.end(&dir, true).is_ok_and(|was_running| was_running) {
+                if context.launcher.signal_shim(&dir, true).is_ok_and(|was_running| was_running) {
                     return;
                 }
             }
@@ -272,9 +272,9 @@ pub(super) async fn reread_exit(context: Arc<Context>, key: RunnerKey) {
         Ok(Found::NotStarted)
     };
     match found {
-        Ok(Found::Ended(report)) => context.send_event(&key, RunnerEvent::Recalled(report)).await,
-        Ok(Found::NotStarted) => match context.launcher.lose(&dir, &key).await {
-            Ok(report) => context.send_event(&key, RunnerEvent::Recalled(report)).await,
+        Ok(Found::Ended(report)) => context.send_event(&key, RunnerEvent::ExitReread(report)).await,
+        Ok(Found::NotStarted) => match context.launcher.record_unknown_end(&dir, &key).await {
+            Ok(report) => context.send_event(&key, RunnerEvent::ExitReread(report)).await,
             Err(error) => warn!(runner = %key, %error, "the end of a lost runner cannot be recorded"),
         },
         Ok(Found::Live(..) | Found::Unresponsive(..)) => {

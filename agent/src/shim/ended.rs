@@ -10,8 +10,7 @@ const INIT_REPORT_BYTES: usize = 32;
 
 /// How a process ended, and which resources it used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-// RENAME: ProcessExit
-pub struct Ended {
+pub struct ProcessExit {
     pub status: i32,
     pub user_us: u64,
     pub system_us: u64,
@@ -21,14 +20,14 @@ pub struct Ended {
 /// The result of waiting for a child process.
 #[derive(Debug)]
 pub(super) enum WaitResult {
-    Ended(Pid, Ended),
+    Ended(Pid, ProcessExit),
     /// There are children, but none has exited.
     Nothing,
     /// No child is left. For a subreaper this means that all its descendants are gone.
     NoChildren,
 }
 
-impl Ended {
+impl ProcessExit {
     /// Exit code, unless a signal ended it.
     pub const fn code(&self) -> Option<i32> {
         if libc::WIFEXITED(self.status) { Some(libc::WEXITSTATUS(self.status)) } else { None }

@@ -14,7 +14,7 @@ use stratavore_proto::typed::Taken;
 use stratavore_screen::Screen;
 
 use super::deadline::{self, Deadline};
-use super::ended::{Ended, WaitResult};
+use super::ended::{ProcessExit, WaitResult};
 use super::exit::ExitFile;
 use super::fence::{Fence, Kind, descendants};
 use super::footprint::release_code_pages;
@@ -55,7 +55,7 @@ pub(super) struct Shim {
     /// For each input id, how many bytes the program has been given, so that resent input is not typed twice.
     pub(super) taken: Taken,
     pub(super) next_client: u64,
-    command_ended: Option<Ended>,
+    command_ended: Option<ProcessExit>,
     /// Whether all of the runner's processes have exited.
     tree_gone: bool,
     /// Whether the runner has ended and its exit has been recorded.
@@ -256,7 +256,7 @@ impl Shim {
         let mut bytes = [0; 64];
         let read = rustix::io::read(report, &mut bytes).unwrap_or(0);
         self.program.init_report = None;
-        self.command_ended = self.command_ended.or_else(|| Ended::from_report(&bytes[..read]));
+        self.command_ended = self.command_ended.or_else(|| ProcessExit::from_report(&bytes[..read]));
         self.after_reaping();
     }
 
@@ -299,7 +299,7 @@ impl Shim {
                 }
                 descendants::signal_all(&self.processes(), Signal::KILL);
             }
-            StopAction::GiveUp => self.finish(descendants::named(&self.processes())),
+            StopAction::GiveUp => self.finish(descendants::describe_living(&self.processes())),
         }
     }
 

@@ -4,7 +4,7 @@
 
 use stratavore_proto::v1;
 
-use super::ended::Ended;
+use super::ended::ProcessExit;
 use super::wire::Record;
 
 /// The current report about the runner.
@@ -18,7 +18,7 @@ pub struct State {
 /// counts the output that could not be logged.
 #[derive(Debug, Default)]
 pub struct Outcome {
-    pub ended: Option<Ended>,
+    pub ended: Option<ProcessExit>,
     pub oom_killed: bool,
     pub leftovers: Vec<String>,
     pub dropped_bytes: u64,
@@ -150,7 +150,7 @@ mod tests {
     }
 
     fn outcome(status: i32) -> Outcome {
-        let ended = Ended { status, user_us: 5000, system_us: 0, max_rss_bytes: 4096 };
+        let ended = ProcessExit { status, user_us: 5000, system_us: 0, max_rss_bytes: 4096 };
         Outcome { ended: Some(ended), ..Default::default() }
     }
 

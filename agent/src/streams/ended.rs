@@ -11,7 +11,7 @@ use stratavore_proto::v1::host_stream_reply::Reply;
 use super::{StreamFailure, Writer, next_while_wanted};
 use crate::data_dir::DataDir;
 use crate::epoch::RunnerKey;
-use crate::ledger::unstarted;
+use crate::ledger::read_unstarted_exit;
 use crate::runner;
 use crate::shim::exit;
 
@@ -83,7 +83,7 @@ async fn send(writer: &mut Writer, message: Response) -> Result<(), StreamFailur
 }
 
 fn exit_record(dir: &DataDir, key: &RunnerKey) -> Option<v1::Observation> {
-    unstarted(dir, key).or_else(|| exit::read(&dir.runner(key)).ok()??.observation)
+    read_unstarted_exit(dir, key).or_else(|| exit::read(&dir.runner(key)).ok()??.observation)
 }
 
 /// The part of a chunk at or after `from`.

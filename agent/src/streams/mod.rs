@@ -24,7 +24,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tracing::{debug, warn};
 
 use crate::epoch::RunnerKey;
-use crate::ledger::unstarted;
+use crate::ledger::read_unstarted_exit;
 use crate::registry::Registry;
 use crate::runner::{self, Client, ClientError};
 use crate::sessions::Sessions;
@@ -91,7 +91,7 @@ async fn serve(send: SendStream, recv: RecvStream, sessions: &Arc<Sessions>, ope
         Some(Request::Tunnel(open)) => Box::pin(tunnel::serve(open, &mut writer, reader, sessions)).await,
         Some(Request::Lend(stream)) => Box::pin(tunnel::lend(stream, &mut writer, sessions)).await,
         Some(Request::ProjectFile(stream)) => project_file::serve(stream, &mut writer, sessions).await,
-        Some(Request::Question(stream)) => match sessions.inbox.whole(&stream.id) {
+        Some(Request::Question(stream)) => match sessions.inbox.full_text(&stream.id) {
             Some(whole) => writer.write(Reply::Question(whole)).await,
             None => Err(StreamFailure::refused("session", "its host does not have the question at present")),
         },
@@ -114,7 +114,7 @@ async fn serve_logs(
     if !dir.is_dir() {
         return Err(StreamFailure::not_found(&key));
     }
-    if unstarted(registry.dir(), &key).is_some() {
+    if read_unstarted_exit(registry.dir(), &key).is_some() {
         return Ok(());
     }
     let ended = registry.client(&key).map(|client| ended_flag(&client));

@@ -53,7 +53,7 @@ fn output(data: Bytes, stderr: bool) -> Reply {
 
 /// Uploads a directory of this host as a checkpoint, for a session that starts on another host. The reply describes the checkpoint.
 pub(super) async fn lend(request: v1::LendStream, writer: &mut Writer, sessions: &Sessions) -> Served {
-    writer.write(output(sessions.lend(request).await?.into(), false)).await
+    writer.write(output(sessions.store_for_other_host(request).await?.into(), false)).await
 }
 
 pub(super) async fn serve(
@@ -64,7 +64,7 @@ pub(super) async fn serve(
 ) -> Served {
     let open = tunnel.open.take().unwrap_or_default();
     writer.write(reply(Message::Ready(v1::AttachReady::default()))).await?;
-    let (session_run, visit_guard) = sessions.visit(&open.session_id).await?;
+    let (session_run, visit_guard) = sessions.newest_run(&open.session_id).await?;
     let mut exit = v1::Exit { code: Some(0), ..v1::Exit::default() };
     let may_change = matches!(open.purpose, Some(Purpose::Exec(_)));
     match open.purpose {
@@ -84,7 +84,7 @@ pub(super) async fn serve(
         }
     }
     writer.write(reply(Message::Exit(v1::AttachExit { exit: Some(exit) }))).await?;
-    if may_change && let Ok((session_run, _visit_guard)) = sessions.visit(&open.session_id).await {
+    if may_change && let Ok((session_run, _visit_guard)) = sessions.newest_run(&open.session_id).await {
         // The command may have changed files, so they are saved. If that fails, the next checkpoint reports it, and the files are not
         // removed meanwhile.
         session_run.store_now().await.ok();

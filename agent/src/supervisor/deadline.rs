@@ -16,7 +16,7 @@ use stratavore_proto::v1;
 
 use super::effect::Effect;
 use super::entry::{Phase, RunnerEntry};
-use super::{Core, Out};
+use super::{Core, Effects};
 use crate::epoch::RunnerKey;
 
 const NS_PER_MS: u64 = 1_000_000;
@@ -85,13 +85,12 @@ impl fmt::Display for Deadline {
 
 /// Whether a runner keeps running without contact, or else for how long. The cluster fixes this when it places the runner (rule P9).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-// RENAME: DisconnectPolicy
-pub struct Terms {
+pub struct DisconnectPolicy {
     pub keep: bool,
     pub hold_ms: u64,
 }
 
-impl Terms {
+impl DisconnectPolicy {
     /// Reads the policy from a start request.
     #[must_use]
     pub const fn of_start(start: &v1::RunnerStart) -> Self {
@@ -103,47 +102,44 @@ impl Terms {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ShimLease {
     pub deadline: Deadline,
-    pub terms: Terms,
+    pub terms: DisconnectPolicy,
 }
 
 /// The newest grant of the current host epoch, without any extension that a bounding grant has since cancelled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-// RENAME: AcceptedGrant
-pub struct Granted {
+pub struct AcceptedGrant {
     /// When the agent sent the renewal that this grant answers, in ns of CLOCK_BOOTTIME. Deadlines are counted from this time.
-    // RENAME: renewal_sent_ns
-    pub b0_ns: u64,
+    pub renewal_sent_ns: u64,
     /// The length of the host's lease.
     pub lease_ns: u64,
     /// By how much maintenance extends every hold (rule P13); 0 outside maintenance.
-    // RENAME: hold_extension_ns
-    pub widen_ns: u64,
+    pub hold_extension_ns: u64,
     /// Whether the grant sets no deadlines, because this is the cluster's only host (rule P13).
     pub unbounded: bool,
 }
 
-impl Granted {
+impl AcceptedGrant {
     /// The deadline that this grant gives one runner (rule P5). `acknowledged` says whether the runner's first `running` report is
     /// committed; until then it counts as `stop`, with the lease as its hold (rule P10).
     #[must_use]
-    pub fn deadline(&self, terms: Terms, acknowledged: bool) -> Deadline {
+    pub fn deadline(&self, terms: DisconnectPolicy, acknowledged: bool) -> Deadline {
         if self.unbounded || (terms.keep && acknowledged) {
             return Deadline::NEVER;
         }
         let hold_ns = if acknowledged { hold_ns(terms, self.lease_ns) } else { self.lease_ns };
-        let lifetime_ns = hold_ns.saturating_add(self.widen_ns) / 100 * USED_PERCENT;
-        Deadline(self.b0_ns.saturating_add(lifetime_ns))
+        let lifetime_ns = hold_ns.saturating_add(self.hold_extension_ns) / 100 * USED_PERCENT;
+        Deadline(self.renewal_sent_ns.saturating_add(lifetime_ns))
     }
 
     /// The deadline that a new runner starts with (rule P10).
     #[must_use]
-    pub fn first_deadline(&self, terms: Terms) -> Deadline {
+    pub fn first_deadline(&self, terms: DisconnectPolicy) -> Deadline {
         self.deadline(terms, false)
     }
 }
 
 /// The runner's hold in ns, but at least one lease: the leader never declares a runner dead sooner than that.
-fn hold_ns(terms: Terms, lease_ns: u64) -> u64 {
+fn hold_ns(terms: DisconnectPolicy, lease_ns: u64) -> u64 {
     terms.hold_ms.saturating_mul(NS_PER_MS).max(lease_ns)
 }
 
@@ -151,7 +147,7 @@ fn hold_ns(terms: Terms, lease_ns: u64) -> u64 {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct RunnerLease {
     /// `None` until the start request or the shim has supplied the policy.
-    pub(super) terms: Option<Terms>,
+    pub(super) terms: Option<DisconnectPolicy>,
     /// Whether the cluster has committed the runner's first `running` report.
     pub(super) acknowledged: bool,
     /// The revision number of the first `running` report that this agent process saw.
@@ -166,7 +162,7 @@ pub(super) struct RunnerLease {
 
 impl RunnerLease {
     /// The lease of a runner whose start has been requested, but whose shim is not started yet: it has a policy and no deadline.
-    pub(super) const fn requested(terms: Terms) -> Self {
+    pub(super) const fn requested(terms: DisconnectPolicy) -> Self {
         Self {
             terms: Some(terms),
             acknowledged: false,
@@ -209,25 +205,25 @@ impl RunnerLease {
 }
 
 /// Raises every deadline to what `granted` allows; never lowers one.
-pub(super) fn raise_all(core: &mut Core, granted: &Granted, out: &mut Out) {
+pub(super) fn raise_all(core: &mut Core, granted: &AcceptedGrant, out: &mut Effects) {
     for (key, entry) in &mut core.runners {
         raise(key, entry, granted, out);
     }
 }
 
-fn raise(key: &RunnerKey, entry: &mut RunnerEntry, granted: &Granted, out: &mut Out) {
+fn raise(key: &RunnerKey, entry: &mut RunnerEntry, granted: &AcceptedGrant, out: &mut Effects) {
     let Some(deadline) = granted_deadline(entry, granted) else { return };
     let lease = &mut entry.lease;
     let target = lease.target.map_or(deadline, |target| target.max(deadline));
     lease.target = Some(target);
     if lease.is_worth_sending(target, granted.lease_ns) {
         lease.sent = Some(target);
-        out.push(Effect::Lease { key: key.clone(), deadline: target, lower: false });
+        out.push(Effect::SetDeadline { key: key.clone(), deadline: target, lower: false });
     }
 }
 
 /// Applies a bounding grant to every runner. It is the only message that lowers a deadline (rule P13).
-pub(super) fn bound_all(core: &mut Core, granted: &Granted, out: &mut Out) {
+pub(super) fn bound_all(core: &mut Core, granted: &AcceptedGrant, out: &mut Effects) {
     for (key, entry) in &mut core.runners {
         if entry.phase == Phase::Starting {
             // The shim is still starting, possibly with a later deadline from an earlier grant. `on_shim_lease` lowers that deadline as
@@ -242,13 +238,13 @@ pub(super) fn bound_all(core: &mut Core, granted: &Granted, out: &mut Out) {
         lease.target = Some(deadline);
         if lower || lease.is_worth_sending(deadline, granted.lease_ns) {
             lease.sent = Some(deadline);
-            out.push(Effect::Lease { key: key.clone(), deadline, lower });
+            out.push(Effect::SetDeadline { key: key.clone(), deadline, lower });
         }
     }
 }
 
 /// The deadline that `granted` gives this runner; `None` if it has no live shim, or while its policy is unknown.
-fn granted_deadline(entry: &RunnerEntry, granted: &Granted) -> Option<Deadline> {
+fn granted_deadline(entry: &RunnerEntry, granted: &AcceptedGrant) -> Option<Deadline> {
     if entry.phase != Phase::Live {
         return None;
     }
@@ -256,7 +252,7 @@ fn granted_deadline(entry: &RunnerEntry, granted: &Granted) -> Option<Deadline> 
     // Two more kinds of runner count as `keep`: an orphaned one, which a restored cluster does not know (rule P14), and one whose
     // processes may outlive its shim (rule P11).
     let keep = terms.keep || entry.orphaned || entry.report.fence == FENCE_WEAK;
-    Some(granted.deadline(Terms { keep, ..terms }, entry.lease.acknowledged || entry.orphaned))
+    Some(granted.deadline(DisconnectPolicy { keep, ..terms }, entry.lease.acknowledged || entry.orphaned))
 }
 
 /// Whether every runner that may be running either has a confirmed, finite deadline or counts as `keep` and needs none (rule P13).
@@ -272,7 +268,7 @@ pub(super) fn start_deadline(core: &Core, start: &v1::RunnerStart) -> Option<Dea
     if requested_epoch.is_some() && requested_epoch != core.lease.host_epoch {
         return None;
     }
-    let deadline = core.lease.granted?.first_deadline(Terms::of_start(start));
+    let deadline = core.lease.granted?.first_deadline(DisconnectPolicy::of_start(start));
     let grace_ns = start.kill_grace_ms.saturating_mul(NS_PER_MS);
     // An idle host is one without runners that the leader allows to renew less often, so its grant may be old. There, a start needs
     // time for two renewal periods and the runner's grace period for stopping.
@@ -282,7 +278,7 @@ pub(super) fn start_deadline(core: &Core, start: &v1::RunnerStart) -> Option<Dea
 
 /// Handles a shim's report of its lease, which comes when the agent takes over a running shim, or in answer to [`Effect::SetDeadline`].
 /// `reported` is `None` if the shim did not answer.
-pub(super) fn on_shim_lease(core: &mut Core, key: &RunnerKey, reported: Option<ShimLease>, out: &mut Out) {
+pub(super) fn on_shim_lease(core: &mut Core, key: &RunnerKey, reported: Option<ShimLease>, out: &mut Effects) {
     let bounding = core.lease.is_bounding();
     let Some(entry) = core.runners.get_mut(key) else { return };
     let lease = &mut entry.lease;
@@ -297,7 +293,7 @@ pub(super) fn on_shim_lease(core: &mut Core, key: &RunnerKey, reported: Option<S
         // The shim's deadline is too late: it was started before the bounding grant arrived, or at the same time.
         Some(target) if bounding && reported.deadline > target => {
             lease.sent = Some(target);
-            out.push(Effect::Lease { key: key.clone(), deadline: target, lower: true });
+            out.push(Effect::SetDeadline { key: key.clone(), deadline: target, lower: true });
         }
         Some(target) if reported.deadline < target => lease.sent = Some(reported.deadline),
         Some(target) => lease.target = Some(target.max(reported.deadline)),
@@ -316,7 +312,7 @@ pub(super) fn record_first_running(entry: &mut RunnerEntry) {
 }
 
 /// Handles the cluster's acknowledgement that it has committed the reports about `key` up to revision `rev`.
-pub(super) fn on_acknowledged(core: &mut Core, key: &RunnerKey, rev: u64, out: &mut Out) {
+pub(super) fn on_acknowledged(core: &mut Core, key: &RunnerKey, rev: u64, out: &mut Effects) {
     let Some(entry) = core.runners.get_mut(key) else { return };
     let lease = &mut entry.lease;
     if lease.acknowledged || lease.running_rev.is_none_or(|running| rev < running) {
@@ -328,13 +324,13 @@ pub(super) fn on_acknowledged(core: &mut Core, key: &RunnerKey, rev: u64, out: &
         // A `keep` runner has no deadline from now on, whether or not another grant arrives (rule P5).
         let (deadline, key) = (Deadline::NEVER, key.clone());
         (lease.target, lease.sent) = (Some(deadline), Some(deadline));
-        out.push(Effect::Lease { key, deadline, lower: false });
+        out.push(Effect::SetDeadline { key, deadline, lower: false });
     } else if let Some(granted) = core.lease.granted {
         raise_one(core, key, &granted, out);
     }
 }
 
-fn raise_one(core: &mut Core, key: &RunnerKey, granted: &Granted, out: &mut Out) {
+fn raise_one(core: &mut Core, key: &RunnerKey, granted: &AcceptedGrant, out: &mut Effects) {
     if let Some(entry) = core.runners.get_mut(key) {
         raise(key, entry, granted, out);
     }

@@ -13,11 +13,11 @@ use std::collections::{BTreeSet, VecDeque};
 use stratavore_proto::v1;
 use tracing::{info, warn};
 
-use super::deadline::{Terms, start_deadline};
+use super::deadline::{DisconnectPolicy, start_deadline};
 use super::effect::Effect;
 use super::entry::{DesiredState, Phase, REASON_NOT_WANTED, RunnerEntry};
 use super::halt::{self, execute_stop};
-use super::{Core, Out, STARTS_MAX};
+use super::{Core, Effects, STARTS_MAX};
 use crate::epoch::{Epoch, RunnerKey};
 
 /// Reason shown while a start waits for disk space.
@@ -25,7 +25,7 @@ pub(super) const REASON_DISK_FULL: &str = "disk_full";
 
 /// Handles one frame of a desired set. A set may span several frames (`more`); the index in `core.seen` advances only with the last
 /// one.
-pub(super) fn on_desired(core: &mut Core, desired: v1::Desired, out: &mut Out) {
+pub(super) fn on_desired(core: &mut Core, desired: v1::Desired, out: &mut Effects) {
     let Some(index) = desired.index.as_ref().map(Epoch::from) else {
         warn!("a desired set without index is ignored");
         return;
@@ -67,7 +67,7 @@ pub(super) fn on_desired(core: &mut Core, desired: v1::Desired, out: &mut Out) {
     let advanced = index > core.seen;
     core.seen = core.seen.max(index);
     if advanced || !set.intents.is_empty() {
-        out.push(Effect::Intend { keys: set.intents, seen: core.durable_seen() });
+        out.push(Effect::RecordIntents { keys: set.intents, seen: core.durable_seen() });
     }
 }
 
@@ -97,7 +97,7 @@ fn on_order(
     full: bool,
     may_start: bool,
     intents: &mut Vec<RunnerKey>,
-    out: &mut Out,
+    out: &mut Effects,
 ) {
     let want = match order.want() {
         v1::Want::Run => DesiredState::Run,
@@ -122,7 +122,7 @@ fn on_order(
         // The cluster has acknowledged this end before. A full set that still lists the epoch comes from a restored or lagging node, so
         // the end must be reported again.
         if full {
-            out.push(Effect::Recall { key });
+            out.push(Effect::RereadExit { key });
         }
     } else if order.ran {
         on_missing_directory(core, key, out);
@@ -133,14 +133,14 @@ fn on_order(
 
 /// Fails a start that an earlier incarnation ordered, since it will never get a lease. Reporting this end lets the cluster place the
 /// runner again (rule P30 in docs/protocol.md).
-fn end_unstarted(core: &mut Core, key: RunnerKey, out: &mut Out) {
+fn end_unstarted(core: &mut Core, key: RunnerKey, out: &mut Effects) {
     let is_waiting = |entry: &&mut RunnerEntry| {
         matches!(entry.phase, Phase::Postponed | Phase::RecordingIntent | Phase::IntentRecorded)
     };
     if let Some(entry) = core.runners.get_mut(&key).filter(is_waiting) {
         entry.phase = Phase::EndingUnstarted;
         let reason = "lease_expired: the cluster was recovered before it could start".to_owned();
-        out.push(Effect::Conclude { key, state: v1::RunnerState::Failed, reason });
+        out.push(Effect::EndUnstarted { key, state: v1::RunnerState::Failed, reason });
     }
 }
 
@@ -157,7 +157,7 @@ fn on_known(
     start: Option<v1::RunnerStart>,
     may_start: bool,
     intents: &mut Vec<RunnerKey>,
-    out: &mut Out,
+    out: &mut Effects,
 ) {
     let Some(entry) = core.runners.get_mut(key) else { return };
     if want != DesiredState::Gone {
@@ -166,7 +166,7 @@ fn on_known(
     entry.want.escalate(want);
     if entry.want == DesiredState::Run {
         let Some(start) = start else { return };
-        entry.lease.terms.get_or_insert_with(|| Terms::of_start(&start));
+        entry.lease.terms.get_or_insert_with(|| DisconnectPolicy::of_start(&start));
         let is_waiting =
             matches!(entry.phase, Phase::Postponed | Phase::RecordingIntent | Phase::IntentRecorded);
         // After an agent restart it may be unknown whether the shim was spawned. The order is kept in case it was not, since the node
@@ -189,20 +189,20 @@ fn on_known(
 }
 
 /// Marks an epoch as settled: its end is no longer reported and its shim may exit. Its output is kept.
-pub(super) fn settle(core: &mut Core, key: &RunnerKey, out: &mut Out) {
+pub(super) fn settle(core: &mut Core, key: &RunnerKey, out: &mut Effects) {
     core.runners.remove(key);
     core.dirty.remove(key);
     core.settled.insert(key.clone());
-    out.push(Effect::Reap { key: key.clone() });
+    out.push(Effect::DismissShim { key: key.clone() });
 }
 
 /// Handles an epoch that the cluster has seen running here, but of which this host has no record, as after restoring the host from a
 /// backup. The epoch is never started again (rule P2). The agent makes sure that none of its processes is running, and then reports its
 /// end.
-fn on_missing_directory(core: &mut Core, key: RunnerKey, out: &mut Out) {
+fn on_missing_directory(core: &mut Core, key: RunnerKey, out: &mut Effects) {
     warn!(runner = %key, "the runner ran on this host, but its directory is gone");
     core.settled.insert(key.clone());
-    out.push(Effect::Recall { key });
+    out.push(Effect::RereadExit { key });
 }
 
 /// Handles an order for an epoch of which this host has no record.
@@ -213,7 +213,7 @@ fn on_unknown(
     start: Option<v1::RunnerStart>,
     may_start: bool,
     intents: &mut Vec<RunnerKey>,
-    out: &mut Out,
+    out: &mut Effects,
 ) {
     if !may_start || key.epoch() <= core.forgotten_up_to {
         // Either the epoch ran here and its directory was removed, or the set is outdated. Starting it could run it a second time.
@@ -245,7 +245,7 @@ fn on_unknown(
 
 /// Stops the epochs that a full set at `index` does not list, but only those placed up to `index`: the sender cannot know later ones.
 /// Epochs of an earlier incarnation keep running as orphans, since a restored cluster may not know them (rule P14).
-fn remove_absent(core: &mut Core, listed: &BTreeSet<RunnerKey>, index: Epoch, out: &mut Out) {
+fn remove_absent(core: &mut Core, listed: &BTreeSet<RunnerKey>, index: Epoch, out: &mut Effects) {
     let absent: Vec<RunnerKey> =
         core.runners.keys().filter(|key| !listed.contains(key) && key.epoch() <= index).cloned().collect();
     for key in absent {
@@ -263,7 +263,7 @@ fn remove_absent(core: &mut Core, listed: &BTreeSet<RunnerKey>, index: Epoch, ou
         if matches!(entry.phase, Phase::Postponed | Phase::RecordingIntent | Phase::IntentRecorded) {
             core.runners.remove(&key);
             core.dirty.remove(&key);
-            out.push(Effect::Discard { key });
+            out.push(Effect::DiscardIntent { key });
         } else {
             execute_stop(core, &key, out);
         }
@@ -279,7 +279,7 @@ fn mark_orphaned(key: &RunnerKey, entry: &mut RunnerEntry) {
 }
 
 /// Retries every postponed start.
-pub(super) fn retry_postponed(core: &mut Core, out: &mut Out) {
+pub(super) fn retry_postponed(core: &mut Core, out: &mut Effects) {
     let mut keys = Vec::new();
     for (key, entry) in &mut core.runners {
         if entry.phase == Phase::Postponed && entry.start.is_some() {
@@ -289,13 +289,13 @@ pub(super) fn retry_postponed(core: &mut Core, out: &mut Out) {
         }
     }
     if !keys.is_empty() {
-        out.push(Effect::Intend { keys, seen: core.durable_seen() });
+        out.push(Effect::RecordIntents { keys, seen: core.durable_seen() });
     }
 }
 
 /// Starts waiting runners, at most [`STARTS_MAX`] at a time. A runner keeps waiting while the host's lease leaves too little time to
 /// start it (rule P10).
-pub(super) fn start_waiting(core: &mut Core, out: &mut Out) {
+pub(super) fn start_waiting(core: &mut Core, out: &mut Effects) {
     if core.lease.granted.is_none() {
         return;
     }
@@ -332,7 +332,7 @@ mod tests {
     fn p02_a_runner_that_ran_before_the_data_directory_was_restored_is_not_started_again() {
         let unexecuted = key(1, Epoch::new(1, 3));
         let inventory = Inventory { intended: vec![unexecuted.clone()], ..Inventory::default() };
-        let (mut core, mut out) = (Core::new(identity(), inventory), Out::new());
+        let (mut core, mut out) = (Core::new(identity(), inventory), Effects::new());
         let order = |index, ran| v1::DesiredRunner {
             runner: key(1, Epoch::new(1, index)).runner().into(),
             epoch: Some(Epoch::new(1, index).into()),
@@ -345,16 +345,16 @@ mod tests {
         let index = Some(Epoch::new(1, 6).into());
         on_desired(&mut core, v1::Desired { index, runners, full: true, ..Default::default() }, &mut out);
         let (ran, new) = (key(1, Epoch::new(1, 4)), key(1, Epoch::new(1, 5)));
-        assert!(out.contains(&Effect::Recall { key: ran.clone() }), "{out:?}");
+        assert!(out.contains(&Effect::RereadExit { key: ran.clone() }), "{out:?}");
         assert!(
-            out.contains(&Effect::Recall { key: unexecuted }),
+            out.contains(&Effect::RereadExit { key: unexecuted }),
             "the order alone was in the backup: {out:?}"
         );
         let records_intent =
-            |effect: &Effect| matches!(effect, Effect::Intend { keys, .. } if *keys == [new.clone()]);
+            |effect: &Effect| matches!(effect, Effect::RecordIntents { keys, .. } if *keys == [new.clone()]);
         assert!(out.iter().any(records_intent), "{out:?}");
         let lost = v1::Observation { rev: 1000, ..super::super::blank_report(&ran, v1::RunnerState::Failed) };
-        on_runner(&mut core, &ran, RunnerEvent::Recalled(lost), &mut out);
+        on_runner(&mut core, &ran, RunnerEvent::ExitReread(lost), &mut out);
         assert_eq!(core.report(&ran).map(v1::Observation::state), Some(v1::RunnerState::Failed));
     }
 
@@ -362,7 +362,7 @@ mod tests {
     fn p30_an_unexecuted_start_from_before_a_recovery_fails() {
         let requested = key(1, Epoch::new(1, 3));
         let inventory = Inventory { intended: vec![requested.clone()], ..Inventory::default() };
-        let (mut core, mut out) = (Core::new(identity(), inventory), Out::new());
+        let (mut core, mut out) = (Core::new(identity(), inventory), Effects::new());
         let runners = vec![v1::DesiredRunner {
             runner: requested.runner().into(),
             epoch: Some(requested.epoch().into()),
@@ -372,15 +372,15 @@ mod tests {
         }];
         let index = Some(Epoch::new(2, 2).into());
         on_desired(&mut core, v1::Desired { index, runners, full: true, ..Default::default() }, &mut out);
-        assert!(matches!(&out[0], Effect::Conclude { key, .. } if *key == requested), "{out:?}");
+        assert!(matches!(&out[0], Effect::EndUnstarted { key, .. } if *key == requested), "{out:?}");
     }
 
     #[test]
     fn p10_a_start_interrupted_by_an_agent_crash_is_retried_if_no_shim_was_spawned() {
         let at = Epoch::new(1, 5);
         let key = key(1, at);
-        let inventory = Inventory { seen: at, unclear: vec![key.clone()], ..Inventory::default() };
-        let (mut core, mut out) = (Core::new(identity(), inventory), Out::new());
+        let inventory = Inventory { seen: at, undetermined: vec![key.clone()], ..Inventory::default() };
+        let (mut core, mut out) = (Core::new(identity(), inventory), Effects::new());
         let order = v1::DesiredRunner {
             runner: key.runner().into(),
             epoch: Some(key.epoch().into()),
@@ -394,6 +394,6 @@ mod tests {
         on_runner(&mut core, &key, RunnerEvent::StartDeferred { cause: "no trace".into() }, &mut out);
         out.clear();
         retry_postponed(&mut core, &mut out);
-        assert!(matches!(&out[..], [Effect::Intend { keys, .. }] if *keys == [key]), "{out:?}");
+        assert!(matches!(&out[..], [Effect::RecordIntents { keys, .. }] if *keys == [key]), "{out:?}");
     }
 }

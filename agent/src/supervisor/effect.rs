@@ -17,68 +17,54 @@ pub enum Effect {
     Send(Box<v1::agent_message::Message>),
     /// Create an empty directory for each key, then sync the Raft index `seen` to disk. Answered for each key by
     /// [`RunnerEvent::IntentRecorded`] or [`RunnerEvent::IntentFailed`].
-    // RENAME: RecordIntents
-    Intend { keys: Vec<RunnerKey>, seen: Epoch },
+    RecordIntents { keys: Vec<RunnerKey>, seen: Epoch },
     /// Start the shim. Answered by [`RunnerEvent::Observed`], [`RunnerEvent::EndedUnstarted`] or [`RunnerEvent::StartDeferred`].
     Spawn { key: RunnerKey, start: Box<v1::RunnerStart>, deadline: Deadline },
     /// Send the shim the time at which it must have killed its runner (rules P5, P11 in docs/protocol.md). The shim accepts an earlier
     /// time than it has only with `lower` (rule P13). Answered by [`RunnerEvent::LeaseReported`].
-    // RENAME: SetDeadline
-    Lease { key: RunnerKey, deadline: Deadline, lower: bool },
+    SetDeadline { key: RunnerKey, deadline: Deadline, lower: bool },
     /// Stop the runner with SIGINT, SIGTERM and SIGKILL in turn; `force` goes straight to SIGKILL. Idempotent.
     Stop { key: RunnerKey, force: bool, reason: String },
     /// Record on disk that this epoch ends without ever having started. Answered by [`RunnerEvent::EndedUnstarted`].
-    // RENAME: EndUnstarted
-    Conclude { key: RunnerKey, state: v1::RunnerState, reason: String },
+    EndUnstarted { key: RunnerKey, state: v1::RunnerState, reason: String },
     /// The cluster has acknowledged the runner's end: let the shim exit, and mark the directory as acknowledged. The output stays
     /// readable.
-    // RENAME: DismissShim
-    Reap { key: RunnerKey },
+    DismissShim { key: RunnerKey },
     /// Remove the start intent of a runner that is no longer wanted.
-    // RENAME: DiscardIntent
-    Discard { key: RunnerKey },
+    DiscardIntent { key: RunnerKey },
     /// The cluster asks about an epoch that is no longer in memory: read its exit record from disk. Answered by
     /// [`RunnerEvent::ExitReread`].
-    // RENAME: RereadExit
-    Recall { key: RunnerKey },
+    RereadExit { key: RunnerKey },
     /// Sample the host and send a load report.
     ReportLoad,
     /// Connect to another node, and keep the current link until that node has answered (rule P17).
-    // RENAME: Failover
-    Move(Move),
+    Failover(FailoverRequest),
     /// Exit the agent: [`super::on_halt`] was called, and every runner has ended.
-    // RENAME: Exit
-    Finish(Finish),
+    Exit(HaltCause),
 }
 
 /// A request to connect to another node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-// RENAME: FailoverRequest
-pub struct Move {
+pub struct FailoverRequest {
     pub reason: String,
-    pub kind: MoveKind,
+    pub kind: FailoverCause,
 }
 
 /// Why the agent looks for another node. In every case it uses the current link until another is established (rule P17).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-// RENAME: FailoverCause
-pub enum MoveKind {
+pub enum FailoverCause {
     /// The node does not answer lease renewals. The failover is cancelled if it answers before the agent has introduced itself on a new
     /// connection. The same node is dialled too: it may have been restarted, which QUIC notices late.
-    // RENAME: Unresponsive
-    Silent,
+    Unresponsive,
     /// The node has no leader and advises the agent to leave. The agent switches only when another node has answered a lease renewal.
-    // RENAME: NoLeader
-    Advised,
+    NoLeader,
     /// The node is about to close the link.
-    // RENAME: NodeStopping
-    Leaving,
+    NodeStopping,
 }
 
 /// Why the agent ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-// RENAME: HaltCause
-pub enum Finish {
+pub enum HaltCause {
     /// Someone ran `stratavore-agent stop --runners` on this host.
     HostStopped,
     /// The machine is shutting down: runners that may run elsewhere continue there.
@@ -87,7 +73,7 @@ pub enum Finish {
     Removed,
 }
 
-impl Finish {
+impl HaltCause {
     /// The stop reason that is recorded for each runner.
     #[must_use]
     pub const fn reason(self) -> &'static str {
@@ -103,8 +89,7 @@ impl Finish {
 #[derive(Debug, Clone, PartialEq)]
 pub enum RunnerEvent {
     /// The runner's directory exists, and the Raft index of its start request is on disk.
-    // RENAME: IntentRecorded
-    Intended,
+    IntentRecorded,
     /// The directory could not be made; nothing was started.
     IntentFailed { cause: String },
     /// The runner's state, from its shim or its exit record.
@@ -112,14 +97,11 @@ pub enum RunnerEvent {
     /// The connection to a running shim was lost and re-established.
     Readopted(v1::Observation),
     /// The shim's current deadline; `None` when the shim did not answer.
-    // RENAME: LeaseReported
-    Leased(Option<ShimLease>),
+    LeaseReported(Option<ShimLease>),
     /// The end of an epoch that never started is on disk.
-    // RENAME: EndedUnstarted
-    Concluded(v1::Observation),
+    EndedUnstarted(v1::Observation),
     /// The shim could not be started for lack of a resource (disk, processes). Nothing runs, and the core tries again later.
     StartDeferred { cause: String },
     /// The exit record that [`Effect::RereadExit`] asked for.
-    // RENAME: ExitReread
-    Recalled(v1::Observation),
+    ExitReread(v1::Observation),
 }

@@ -5,7 +5,7 @@
 
 use stratavore_proto::v1;
 
-use super::deadline::{RunnerLease, Terms, record_first_running};
+use super::deadline::{RunnerLease, DisconnectPolicy, record_first_running};
 use crate::epoch::RunnerKey;
 
 /// The phase of one epoch on this host. It only moves forward, except that a start that fails returns to `Postponed`.
@@ -87,7 +87,7 @@ impl RunnerEntry {
     pub(crate) fn new(key: &RunnerKey, phase: Phase, start: Option<Box<v1::RunnerStart>>) -> Self {
         let report = blank_report(key, v1::RunnerState::Starting);
         let lease =
-            start.as_deref().map(|start| RunnerLease::requested(Terms::of_start(start))).unwrap_or_default();
+            start.as_deref().map(|start| RunnerLease::requested(DisconnectPolicy::of_start(start))).unwrap_or_default();
         Self {
             phase,
             want: DesiredState::Run,

@@ -8,7 +8,7 @@ use stratavore_proto::v1;
 use stratavore_proto::v1::node_message::Message as FromNode;
 
 use super::world::World;
-use super::{Effect, MoveKind};
+use super::{Effect, FailoverCause};
 use crate::epoch::RunnerKey;
 
 fn world_with_runners(count: usize) -> (World, Vec<RunnerKey>) {
@@ -56,13 +56,13 @@ fn p3_a_start_that_a_fence_covers_never_happens() {
 
 #[test]
 fn p17_the_code_of_a_go_away_message_decides_the_failover_cause() {
-    for (code, kind) in [("no_leader", MoveKind::Advised), ("stopping", MoveKind::Leaving)] {
+    for (code, kind) in [("no_leader", MoveKind::NoLeader), ("stopping", MoveKind::NodeStopping)] {
         let (mut world, _) = world_with_runners(0);
         world.deliver(FromNode::GoAway(v1::GoAway { code: code.into(), ..Default::default() }));
         let requested = world
             .effects
             .iter()
-            .any(|effect| matches!(effect, Effect::Move(request) if request.kind == kind));
+            .any(|effect| matches!(effect, Effect::Failover(request) if request.kind == kind));
         assert!(requested, "{code}");
     }
 }
@@ -71,7 +71,7 @@ fn p17_the_code_of_a_go_away_message_decides_the_failover_cause() {
 fn p17_a_replaced_link_causes_no_further_failover() {
     let (mut world, _) = world_with_runners(0);
     world.deliver(FromNode::GoAway(v1::GoAway { code: "replaced".into(), ..Default::default() }));
-    assert!(!world.effects.iter().any(|effect| matches!(effect, Effect::Move(_))), "{:?}", world.effects);
+    assert!(!world.effects.iter().any(|effect| matches!(effect, Effect::Failover(_))), "{:?}", world.effects);
 }
 
 #[test]

@@ -6,24 +6,24 @@
 
 use stratavore_proto::v1;
 
-use super::effect::{Effect, Finish};
+use super::effect::{Effect, HaltCause};
 use super::entry::{DesiredState, Phase};
-use super::{Core, Out};
+use super::{Core, Effects};
 use crate::epoch::RunnerKey;
 
 /// A halt in progress.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Halt {
-    finish: Finish,
+    finish: HaltCause,
     /// Whether [`Effect::Exit`] has been emitted.
     finished: bool,
 }
 
 /// Stops every runner and starts no new ones; [`Effect::Exit`] follows when nothing is running. This works without a connection to a
 /// node. If the host is removed during a halt, the removal becomes the halt's cause.
-pub fn on_halt(core: &mut Core, finish: Finish, reason: &str, out: &mut Out) {
+pub fn on_halt(core: &mut Core, finish: HaltCause, reason: &str, out: &mut Effects) {
     match &mut core.halt {
-        Some(halt) if finish == Finish::Removed && !halt.finished => halt.finish = finish,
+        Some(halt) if finish == HaltCause::Removed && !halt.finished => halt.finish = finish,
         Some(_) => return,
         None => core.halt = Some(Halt { finish, finished: false }),
     }
@@ -39,24 +39,24 @@ pub fn on_halt(core: &mut Core, finish: Finish, reason: &str, out: &mut Out) {
 
 /// Emits [`Effect::Exit`], once, when every runner has ended. At a shutdown of the machine, a connected agent first waits until the
 /// cluster has acknowledged the ends, so that the runners can be restarted elsewhere without delay.
-pub(super) fn finish_when_done(core: &mut Core, out: &mut Out) {
+pub(super) fn finish_when_done(core: &mut Core, out: &mut Effects) {
     let Some(halt) = core.halt.as_mut().filter(|halt| !halt.finished) else { return };
-    let reported = halt.finish != Finish::HostShutdown || core.runners.is_empty() || !core.lease.is_up();
+    let reported = halt.finish != HaltCause::HostShutdown || core.runners.is_empty() || !core.lease.is_up();
     if reported && core.runners.values().all(|entry| entry.phase == Phase::Ended) {
         halt.finished = true;
-        out.push(Effect::Finish(halt.finish));
+        out.push(Effect::Exit(halt.finish));
     }
 }
 
 /// Stops the runner if its desired state says so, in the way that its phase requires. Idempotent.
-pub(super) fn execute_stop(core: &mut Core, key: &RunnerKey, out: &mut Out) {
+pub(super) fn execute_stop(core: &mut Core, key: &RunnerKey, out: &mut Effects) {
     let Some(entry) = core.runners.get_mut(key) else { return };
     let Some((force, reason)) = entry.want.stop() else { return };
     let reason = reason.to_owned();
     match entry.phase {
         Phase::Postponed | Phase::RecordingIntent | Phase::IntentRecorded => {
             entry.phase = Phase::EndingUnstarted;
-            out.push(Effect::Conclude { key: key.clone(), state: v1::RunnerState::Terminated, reason });
+            out.push(Effect::EndUnstarted { key: key.clone(), state: v1::RunnerState::Terminated, reason });
         }
         Phase::Live if entry.stop_sent.is_none_or(|sent| force && !sent) => {
             entry.stop_sent = Some(force);

@@ -10,7 +10,7 @@ use stratavore_proto::v1::node_message::Message as FromNode;
 
 use super::lease_harness::MS;
 use super::world::{identity, key};
-use super::{Core, Effect, Inventory, LinkEvent, Out, RunnerEvent, on_link, on_message, on_runner, on_tick};
+use super::{Core, Effect, Inventory, LinkEvent, Effects, RunnerEvent, on_link, on_message, on_runner, on_tick};
 use crate::epoch::Epoch;
 
 const IDLE_MS: u32 = 10_000;
@@ -19,19 +19,19 @@ const IDLE_MS: u32 = 10_000;
 fn granted_core(idle_renew_ms: u32) -> Core {
     let mut core = Core::new(identity(), Inventory::default());
     let welcome = v1::Welcome { host_epoch: Some(Epoch::new(1, 2).into()), ..Default::default() };
-    on_link(&mut core, LinkEvent::Up(Box::new(welcome)), 0, &mut Out::new());
+    on_link(&mut core, LinkEvent::Up(Box::new(welcome)), 0, &mut Effects::new());
     let first = renewal(&tick(&mut core, 0));
     grant(&mut core, first, idle_renew_ms, 0);
     core
 }
 
-fn tick(core: &mut Core, ms: u64) -> Out {
-    let mut out = Out::new();
+fn tick(core: &mut Core, ms: u64) -> Effects {
+    let mut out = Effects::new();
     on_tick(core, ms * MS, &mut out);
     out
 }
 
-fn renewal(out: &Out) -> Option<v1::Renewal> {
+fn renewal(out: &Effects) -> Option<v1::Renewal> {
     out.iter().find_map(|effect| match effect {
         Effect::Send(message) => match &**message {
             ToNode::Renewal(renewal) => Some(renewal.clone()),
@@ -41,16 +41,16 @@ fn renewal(out: &Out) -> Option<v1::Renewal> {
     })
 }
 
-fn grant(core: &mut Core, renewal: Option<v1::Renewal>, idle_renew_ms: u32, ms: u64) -> Out {
-    let mut out = Out::new();
+fn grant(core: &mut Core, renewal: Option<v1::Renewal>, idle_renew_ms: u32, ms: u64) -> Effects {
+    let mut out = Effects::new();
     let grant = v1::Grant { renewal, idle_renew_ms, ..Default::default() };
     on_message(core, FromNode::Grant(grant), ms * MS, &mut out);
     out
 }
 
 /// Delivers a start request at time `ms`, and reports that the runner's directory was created.
-fn request_start(core: &mut Core, ms: u64) -> Out {
-    let (key, mut out) = (key(1, Epoch::new(1, 5)), Out::new());
+fn request_start(core: &mut Core, ms: u64) -> Effects {
+    let (key, mut out) = (key(1, Epoch::new(1, 5)), Effects::new());
     let runners = vec![v1::DesiredRunner {
         runner: key.runner().into(),
         epoch: Some(key.epoch().into()),
@@ -60,12 +60,12 @@ fn request_start(core: &mut Core, ms: u64) -> Out {
     }];
     let desired = v1::Desired { index: Some(key.epoch().into()), runners, ..Default::default() };
     on_message(core, FromNode::Desired(desired), ms * MS, &mut out);
-    on_runner(core, &key, RunnerEvent::Intended, &mut out);
+    on_runner(core, &key, RunnerEvent::IntentRecorded, &mut out);
     out
 }
 
 /// The deadline of the started runner, in ms.
-fn spawn_deadline_ms(out: &Out) -> Option<u64> {
+fn spawn_deadline_ms(out: &Effects) -> Option<u64> {
     out.iter().find_map(|effect| match effect {
         Effect::Spawn { deadline, .. } => Some(deadline.ns() / MS),
         _ => None,
@@ -92,7 +92,7 @@ fn p5_an_idle_host_renews_only_as_often_as_its_grant_asks() {
 #[test]
 fn p17_an_idle_host_that_gets_no_answer_fails_over_within_its_lease() {
     let mut core = granted_core(IDLE_MS);
-    let fails_over = |ms: &u64| tick(&mut core, *ms).iter().any(|effect| matches!(effect, Effect::Move(_)));
+    let fails_over = |ms: &u64| tick(&mut core, *ms).iter().any(|effect| matches!(effect, Effect::Failover(_)));
     assert_eq!((500..60_000).step_by(500).find(fails_over), Some(14_000));
 }
 

@@ -17,10 +17,10 @@ use stratavore_proto::v1;
 use stratavore_proto::v1::agent_message::Message;
 use tracing::warn;
 
-use super::deadline::{Granted, all_bounded, bound_all, raise_all};
+use super::deadline::{AcceptedGrant, all_bounded, bound_all, raise_all};
 use super::desired::start_waiting;
-use super::effect::{Effect, Move, MoveKind};
-use super::{Core, Out};
+use super::effect::{Effect, FailoverRequest, FailoverCause};
+use super::{Core, Effects};
 use crate::epoch::Epoch;
 
 const NS_PER_MS: u64 = 1_000_000;
@@ -49,7 +49,7 @@ pub(super) struct Lease {
     pub(super) host_epoch: Option<Epoch>,
     pub(super) last_rtt_us: u64,
     /// The newest grant of the current host epoch. No runner starts without one (rule P10).
-    pub(super) granted: Option<Granted>,
+    pub(super) granted: Option<AcceptedGrant>,
     /// The current time in ns of CLOCK_BOOTTIME, as of the last input that included a time.
     pub(super) now_ns: u64,
     lease_ns: u64,
@@ -163,7 +163,7 @@ fn period_ns(given_ms: u64, default_ms: u64) -> u64 {
     ms.saturating_mul(NS_PER_MS)
 }
 
-pub(super) fn on_tick(core: &mut Core, now_ns: u64, out: &mut Out) {
+pub(super) fn on_tick(core: &mut Core, now_ns: u64, out: &mut Effects) {
     core.lease.now_ns = now_ns;
     if now_ns < core.lease.next_ns(!core.runners.is_empty()) {
         return;
@@ -173,7 +173,7 @@ pub(super) fn on_tick(core: &mut Core, now_ns: u64, out: &mut Out) {
         timers.next_renew_ns = now_ns.saturating_add(timers.renew_ns);
         if timers.unanswered >= UNANSWERED_MAX && timers.unanswered.is_power_of_two() {
             let reason = format!("{} renewals are unanswered", timers.unanswered);
-            out.push(Effect::Move(Move { reason, kind: MoveKind::Silent }));
+            out.push(Effect::Failover(FailoverRequest { reason, kind: MoveKind::Unresponsive }));
         }
         if core.lease.host_epoch.is_some() {
             timers.unanswered = timers.unanswered.saturating_add(1);
@@ -215,7 +215,7 @@ impl Core {
 }
 
 /// Accepts a grant that echoes a renewal of this process, boot and host epoch; everything else is ignored.
-pub(super) fn on_grant(core: &mut Core, grant: &v1::Grant, now_ns: u64, out: &mut Out) {
+pub(super) fn on_grant(core: &mut Core, grant: &v1::Grant, now_ns: u64, out: &mut Effects) {
     let Some(renewal) = &grant.renewal else { return };
     let lease = &mut core.lease;
     let host_epoch = renewal.host_epoch.as_ref().map(Epoch::from);
@@ -249,9 +249,9 @@ pub(super) fn on_grant(core: &mut Core, grant: &v1::Grant, now_ns: u64, out: &mu
 impl Lease {
     /// Stores `grant` as the newest one. Its extension applies only if the renewal was sent after the last bounding grant arrived,
     /// because the leader may have answered an earlier renewal from older state (rule P13).
-    fn accept_grant(&mut self, grant: &v1::Grant, sent_ns: u64, now_ns: u64) -> Granted {
-        let newest_ns = self.granted.map_or(sent_ns, |granted| granted.b0_ns.max(sent_ns));
-        let unextended = Granted { b0_ns: newest_ns, lease_ns: self.lease_ns, widen_ns: 0, unbounded: false };
+    fn accept_grant(&mut self, grant: &v1::Grant, sent_ns: u64, now_ns: u64) -> AcceptedGrant {
+        let newest_ns = self.granted.map_or(sent_ns, |granted| granted.renewal_sent_ns.max(sent_ns));
+        let unextended = AcceptedGrant { renewal_sent_ns: newest_ns, lease_ns: self.lease_ns, hold_extension_ns: 0, unbounded: false };
         let granted = if grant.bounding {
             self.bounding = Some((now_ns, grant.phase));
             self.extended = false;
@@ -261,7 +261,7 @@ impl Lease {
         } else {
             let widen_ns = grant.widen_ms.saturating_mul(NS_PER_MS);
             self.extended |= grant.unbounded || widen_ns > 0;
-            Granted { b0_ns: sent_ns, widen_ns, unbounded: grant.unbounded, ..unextended }
+            AcceptedGrant { renewal_sent_ns: sent_ns, hold_extension_ns: widen_ns, unbounded: grant.unbounded, ..unextended }
         };
         self.granted = Some(granted);
         granted

@@ -14,10 +14,10 @@ use stratavore_proto::v1;
 use stratavore_proto::v1::agent_message::Message as ToNode;
 use stratavore_proto::v1::node_message::Message as FromNode;
 
-use super::deadline::{Deadline, ShimLease, Terms};
+use super::deadline::{Deadline, ShimLease, DisconnectPolicy};
 use super::world::{identity, key};
 use super::{
-    Core, Effect, Inventory, LinkEvent, Out, RunnerEvent, blank_report, on_link, on_message, on_runner,
+    Core, Effect, Inventory, LinkEvent, Effects, RunnerEvent, blank_report, on_link, on_message, on_runner,
 };
 use crate::epoch::{Epoch, RunnerKey};
 
@@ -58,7 +58,7 @@ impl Leader {
     }
 
     /// Whether the leader may fence this runner now (rules P7, P9, P13 in docs/protocol.md).
-    pub(super) fn may_fence(&self, key: &RunnerKey, terms: Terms) -> bool {
+    pub(super) fn may_fence(&self, key: &RunnerKey, terms: DisconnectPolicy) -> bool {
         let acknowledged = self.running.contains_key(key);
         let Some(received_ms) = self.received_ms.filter(|_| !self.unbounded && self.bounding.is_none())
         else {
@@ -76,7 +76,7 @@ impl Leader {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Shim {
     pub(super) deadline: Deadline,
-    pub(super) terms: Terms,
+    pub(super) terms: DisconnectPolicy,
 }
 
 #[derive(Debug)]
@@ -93,7 +93,7 @@ pub(super) struct Harness {
     /// Deadlines on their way to the shims, each with whether it may lower the shim's current one.
     pub(super) pending_deadlines: BTreeMap<RunnerKey, (Deadline, bool)>,
     pub(super) shims: BTreeMap<RunnerKey, Shim>,
-    pub(super) placed: BTreeMap<RunnerKey, Terms>,
+    pub(super) placed: BTreeMap<RunnerKey, DisconnectPolicy>,
     pub(super) index: u64,
     pub(super) died: usize,
     /// The number of bounding phases so far. Phase 1 is the one that follows unbounded grants.
@@ -134,25 +134,25 @@ impl Harness {
         self.input(|core, out| on_link(core, LinkEvent::Up(Box::new(welcome)), now_ns, out));
     }
 
-    pub(super) fn input(&mut self, feed: impl FnOnce(&mut Core, &mut Out)) {
-        let mut out = Out::new();
+    pub(super) fn input(&mut self, feed: impl FnOnce(&mut Core, &mut Effects)) {
+        let mut out = Effects::new();
         feed(&mut self.core, &mut out);
         self.execute(out);
     }
 
-    pub(super) fn execute(&mut self, effects: Out) {
+    pub(super) fn execute(&mut self, effects: Effects) {
         for effect in effects {
             match effect {
                 Effect::Send(message) => self.to_leader.push(*message),
                 Effect::Spawn { key, start, deadline } => self.starts.push((key, *start, deadline)),
-                Effect::Lease { key, deadline, lower } => {
+                Effect::SetDeadline { key, deadline, lower } => {
                     let lower = lower || self.pending_deadlines.get(&key).is_some_and(|target| target.1);
                     self.pending_deadlines.insert(key, (deadline, lower));
                 }
-                Effect::Intend { keys, .. } => {
+                Effect::RecordIntents { keys, .. } => {
                     for key in keys {
-                        let mut out = Out::new();
-                        on_runner(&mut self.core, &key, RunnerEvent::Intended, &mut out);
+                        let mut out = Effects::new();
+                        on_runner(&mut self.core, &key, RunnerEvent::IntentRecorded, &mut out);
                         self.execute(out);
                     }
                 }
@@ -164,7 +164,7 @@ impl Harness {
     pub(super) fn launch(&mut self, keep: bool, hold_ms: u64) {
         self.index += 1;
         let key = key(self.index, Epoch::new(1, self.index));
-        self.placed.insert(key.clone(), Terms { keep, hold_ms });
+        self.placed.insert(key.clone(), DisconnectPolicy { keep, hold_ms });
         let host_epoch = Some(v1::Epoch { incarnation: 1, index: 1 });
         let order = v1::DesiredRunner {
             runner: key.runner().into(),
@@ -200,7 +200,7 @@ impl Harness {
         if deadline.ns() <= self.host_now_ns {
             return;
         }
-        let terms = Terms::of_start(&start);
+        let terms = DisconnectPolicy::of_start(&start);
         self.shims.insert(key.clone(), Shim { deadline, terms });
         self.report_shim(&key);
     }
@@ -211,7 +211,7 @@ impl Harness {
         let report = v1::Observation { rev: 2, pid: 7, ..blank_report(key, v1::RunnerState::Running) };
         let held = ShimLease { deadline: shim.deadline, terms: shim.terms };
         self.input(|core, out| on_runner(core, key, RunnerEvent::Observed(report), out));
-        self.input(|core, out| on_runner(core, key, RunnerEvent::Leased(Some(held)), out));
+        self.input(|core, out| on_runner(core, key, RunnerEvent::LeaseReported(Some(held)), out));
     }
 
     pub(super) fn deliver_deadline(&mut self, n: usize) {

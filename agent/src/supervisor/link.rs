@@ -11,10 +11,10 @@ use stratavore_proto::v1::node_message::Message;
 use tracing::{debug, info, warn};
 
 use super::desired::{drop_partial, on_desired};
-use super::effect::{Effect, Finish, Move, MoveKind};
+use super::effect::{Effect, HaltCause, FailoverRequest, FailoverCause};
 use super::entry::{DesiredState, is_final};
 use super::halt::{execute_stop, finish_when_done, on_halt};
-use super::{Core, LIST_BYTES_MAX, Out, lease, runner};
+use super::{Core, LIST_BYTES_MAX, Effects, lease, runner};
 use crate::epoch::RunnerKey;
 
 /// Reason recorded for runners that a fence covers (rule P7 in docs/protocol.md).
@@ -106,7 +106,7 @@ fn truncate_to_frame(mut list: Vec<v1::Observation>) -> Vec<v1::Observation> {
 }
 
 /// Handles a change of the link.
-pub fn on_link(core: &mut Core, event: LinkEvent, now_ns: u64, out: &mut Out) {
+pub fn on_link(core: &mut Core, event: LinkEvent, now_ns: u64, out: &mut Effects) {
     core.lease.now_ns = now_ns;
     match event {
         LinkEvent::Up(welcome) => {
@@ -130,12 +130,12 @@ pub fn on_link(core: &mut Core, event: LinkEvent, now_ns: u64, out: &mut Out) {
             core.lease.disconnect();
             finish_when_done(core, out);
         }
-        LinkEvent::Revoked => on_halt(core, Finish::Removed, Finish::Removed.reason(), out),
+        LinkEvent::Revoked => on_halt(core, HaltCause::Removed, HaltCause::Removed.reason(), out),
     }
 }
 
 /// Handles a message from the gateway.
-pub fn on_message(core: &mut Core, message: Message, now_ns: u64, out: &mut Out) {
+pub fn on_message(core: &mut Core, message: Message, now_ns: u64, out: &mut Effects) {
     core.lease.now_ns = now_ns;
     match message {
         Message::Desired(desired) => on_desired(core, desired, out),
@@ -147,14 +147,14 @@ pub fn on_message(core: &mut Core, message: Message, now_ns: u64, out: &mut Out)
         Message::Grant(grant) => lease::on_grant(core, &grant, now_ns, out),
         Message::Removed(removed) => {
             warn!(reason = removed.reason, "the cluster removed this host; every runner is stopped");
-            on_halt(core, Finish::Removed, Finish::Removed.reason(), out);
+            on_halt(core, HaltCause::Removed, HaltCause::Removed.reason(), out);
         }
         // A newer connection of this host has replaced this one, so the failover is already under way.
         Message::GoAway(go_away) if go_away.code == CODE_REPLACED => {}
         Message::GoAway(go_away) => {
             info!(reason = go_away.reason, "the gateway asks this agent to move");
-            let kind = if go_away.code == CODE_STOPPING { MoveKind::Leaving } else { MoveKind::Advised };
-            out.push(Effect::Move(Move { reason: go_away.reason, kind }));
+            let kind = if go_away.code == CODE_STOPPING { MoveKind::NodeStopping } else { MoveKind::NoLeader };
+            out.push(Effect::Failover(FailoverRequest { reason: go_away.reason, kind }));
         }
         Message::Refused(refused) => on_refused(core, &refused, out),
         Message::Welcome(_) | Message::Certificate(_) | Message::Trust(_) => {
@@ -165,7 +165,7 @@ pub fn on_message(core: &mut Core, message: Message, now_ns: u64, out: &mut Out)
 
 /// Handles a refusal by the gateway. If the host was fenced, this kills the covered runners. The next hello reports them as dead, and
 /// the host gets a new host epoch, in which its other runners keep their deadlines (rule P3).
-fn on_refused(core: &mut Core, refused: &v1::Refused, out: &mut Out) {
+fn on_refused(core: &mut Core, refused: &v1::Refused, out: &mut Effects) {
     warn!(
         code = refused.code,
         message = refused.message,
@@ -183,14 +183,14 @@ fn on_refused(core: &mut Core, refused: &v1::Refused, out: &mut Out) {
     }
 }
 
-fn kill_covered(core: &mut Core, key: &RunnerKey, out: &mut Out) {
+fn kill_covered(core: &mut Core, key: &RunnerKey, out: &mut Effects) {
     let Some(entry) = core.runners.get_mut(key) else { return };
     warn!(runner = %key, "covered by a fence: killed");
     entry.want.escalate(DesiredState::Stop { force: true, reason: REASON_FENCED.into() });
     execute_stop(core, key, out);
 }
 
-fn on_ack_key(core: &mut Core, acked: &v1::ObservedKey, out: &mut Out) {
+fn on_ack_key(core: &mut Core, acked: &v1::ObservedKey, out: &mut Effects) {
     match RunnerKey::from_wire(&acked.runner, acked.epoch.as_ref()) {
         Ok(key) => runner::on_ack(core, &key, acked.rev, out),
         Err(error) => warn!(%error, "an acknowledgement has an invalid runner id or epoch"),

@@ -41,8 +41,8 @@ use stratavore_proto::frame::FRAME_BYTES_MAX;
 use stratavore_proto::v1;
 use tracing::warn;
 
-pub use deadline::{Deadline, Granted, ShimLease, Terms};
-pub use effect::{Effect, Finish, Move, MoveKind, RunnerEvent};
+pub use deadline::{Deadline, AcceptedGrant, ShimLease, DisconnectPolicy};
+pub use effect::{Effect, HaltCause, FailoverRequest, FailoverCause, RunnerEvent};
 pub use entry::blank_report;
 pub use halt::on_halt;
 pub use link::{LinkEvent, on_link, on_message};
@@ -72,8 +72,7 @@ const LIST_BYTES_MAX: usize = FRAME_BYTES_MAX * 3 / 4;
 const CODE_CHARS_MAX: usize = 32;
 
 /// Effects collected by one call.
-// RENAME: Effects
-pub type Out = Vec<Effect>;
+pub type Effects = Vec<Effect>;
 
 /// This agent's identity, and the facts about its host that it reports when it connects.
 #[derive(Debug, Clone)]
@@ -97,8 +96,7 @@ pub struct Inventory {
     /// Start intents whose shim never started.
     pub intended: Vec<RunnerKey>,
     /// Directories whose state is still undecided: a shim may be starting. The shell keeps checking.
-    // RENAME: undetermined
-    pub unclear: Vec<RunnerKey>,
+    pub undetermined: Vec<RunnerKey>,
     /// Settled epochs whose output is still on disk.
     pub settled: Vec<RunnerKey>,
 }
@@ -148,8 +146,8 @@ impl Core {
             let entry = RunnerEntry::new(&key, Phase::IntentRecorded, None);
             runners.entry(key).or_insert(entry);
         }
-        let starting = inventory.unclear.len();
-        for key in inventory.unclear {
+        let starting = inventory.undetermined.len();
+        for key in inventory.undetermined {
             let entry = RunnerEntry::new(&key, Phase::Starting, None);
             runners.insert(key, entry);
         }
@@ -254,7 +252,7 @@ impl Core {
 
 /// Does the periodic work that is due at `now_ns` of CLOCK_BOOTTIME: renews the lease, reports the load and the full list of runners,
 /// and retries postponed starts.
-pub fn on_tick(core: &mut Core, now_ns: u64, out: &mut Out) {
+pub fn on_tick(core: &mut Core, now_ns: u64, out: &mut Effects) {
     lease::on_tick(core, now_ns, out);
     if now_ns >= core.next_retry_ns {
         core.next_retry_ns = now_ns.saturating_add(START_RETRY_NS);
@@ -265,7 +263,7 @@ pub fn on_tick(core: &mut Core, now_ns: u64, out: &mut Out) {
 }
 
 /// Records whether the disk of the data directory is full. While it is full nothing new is started.
-pub fn on_disk(core: &mut Core, full: bool, out: &mut Out) {
+pub fn on_disk(core: &mut Core, full: bool, out: &mut Effects) {
     let freed = core.disk_full && !full;
     core.disk_full = full;
     if freed {

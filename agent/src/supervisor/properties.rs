@@ -9,7 +9,7 @@ use stratavore_proto::v1;
 use stratavore_proto::v1::node_message::Message as FromNode;
 
 use super::world::{Dir, World};
-use super::{Effect, Finish};
+use super::{Effect, HaltCause};
 use crate::epoch::RunnerKey;
 
 /// One step of a test. A `usize` selects a runner, or gives a count. `Push` delivers a set, and `Exchange` delivers the host's reports
@@ -111,7 +111,7 @@ fn play(world: &mut World, action: Action) {
         Action::Crash => world.crash(),
         Action::CrashWhileRecordingIntents => {
             let record_intents = world.effects.iter().find_map(|effect| match effect {
-                Effect::Intend { keys, seen } => Some((keys.clone(), *seen)),
+                Effect::RecordIntents { keys, seen } => Some((keys.clone(), *seen)),
                 _ => None,
             });
             if let Some((keys, seen)) = record_intents {
@@ -168,9 +168,9 @@ proptest! {
         }
         world.disconnect();
         world.start_failure = None;
-        world.halt(Finish::HostStopped);
+        world.halt(HaltCause::HostStopped);
         while world.step() {}
-        prop_assert_eq!(world.finished, Some(Finish::HostStopped));
+        prop_assert_eq!(world.finished, Some(HaltCause::HostStopped));
         prop_assert!(world.live().is_empty());
     }
 }

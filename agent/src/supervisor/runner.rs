@@ -11,18 +11,18 @@ use super::desired::{REASON_DISK_FULL, settle, start_waiting};
 use super::effect::{Effect, RunnerEvent};
 use super::entry::{Phase, RunnerEntry, is_final};
 use super::halt::{self, execute_stop};
-use super::{Core, Out, deadline, truncate_texts};
+use super::{Core, Effects, deadline, truncate_texts};
 use crate::epoch::RunnerKey;
 
 /// How often a start may fail for lack of processes or files before the launch counts as failed. Attempts are 2 s apart.
 const START_ATTEMPTS_MAX: u32 = 5;
 
 /// Handles an event about one runner. Late and repeated events change nothing.
-pub fn on_runner(core: &mut Core, key: &RunnerKey, event: RunnerEvent, out: &mut Out) {
+pub fn on_runner(core: &mut Core, key: &RunnerKey, event: RunnerEvent, out: &mut Effects) {
     match event {
-        RunnerEvent::Intended => on_intent_recorded(core, key, out),
+        RunnerEvent::IntentRecorded => on_intent_recorded(core, key, out),
         RunnerEvent::IntentFailed { cause } => postpone(core, key, Phase::RecordingIntent, &cause),
-        RunnerEvent::Observed(report) | RunnerEvent::Concluded(report) => on_observed(core, key, report, out),
+        RunnerEvent::Observed(report) | RunnerEvent::EndedUnstarted(report) => on_observed(core, key, report, out),
         RunnerEvent::Readopted(report) => {
             // A stop request may have been lost with the connection to the shim. Sending it again is harmless.
             if let Some(entry) = core.runners.get_mut(key) {
@@ -30,14 +30,14 @@ pub fn on_runner(core: &mut Core, key: &RunnerKey, event: RunnerEvent, out: &mut
             }
             on_observed(core, key, report, out);
         }
-        RunnerEvent::Leased(lease) => deadline::on_shim_lease(core, key, lease, out),
+        RunnerEvent::LeaseReported(lease) => deadline::on_shim_lease(core, key, lease, out),
         RunnerEvent::StartDeferred { cause } => on_deferred(core, key, &cause, out),
-        RunnerEvent::Recalled(report) => on_exit_reread(core, key, report),
+        RunnerEvent::ExitReread(report) => on_exit_reread(core, key, report),
     }
     halt::finish_when_done(core, out);
 }
 
-fn on_intent_recorded(core: &mut Core, key: &RunnerKey, out: &mut Out) {
+fn on_intent_recorded(core: &mut Core, key: &RunnerKey, out: &mut Effects) {
     let Some(entry) = core.runners.get_mut(key).filter(|entry| entry.phase == Phase::RecordingIntent) else {
         return;
     };
@@ -58,7 +58,7 @@ fn postpone(core: &mut Core, key: &RunnerKey, from: Phase, cause: &str) {
     }
 }
 
-fn on_deferred(core: &mut Core, key: &RunnerKey, cause: &str, out: &mut Out) {
+fn on_deferred(core: &mut Core, key: &RunnerKey, cause: &str, out: &mut Effects) {
     let starting = core.runners.get(key).is_some_and(|entry| entry.phase == Phase::Starting);
     if !starting {
         return;
@@ -72,7 +72,7 @@ fn on_deferred(core: &mut Core, key: &RunnerKey, cause: &str, out: &mut Out) {
 
 /// Fails the launch after too many attempts, so that its user sees the cause. A full disk does not count, since space may be freed at
 /// any time.
-fn give_up_after_attempts(core: &mut Core, key: &RunnerKey, cause: &str, out: &mut Out) {
+fn give_up_after_attempts(core: &mut Core, key: &RunnerKey, cause: &str, out: &mut Effects) {
     let Some(entry) = core.runners.get_mut(key).filter(|_| !cause.starts_with(REASON_DISK_FULL)) else {
         return;
     };
@@ -80,11 +80,11 @@ fn give_up_after_attempts(core: &mut Core, key: &RunnerKey, cause: &str, out: &m
     if entry.attempts >= START_ATTEMPTS_MAX {
         entry.phase = Phase::EndingUnstarted;
         let reason = format!("start_failed: {cause}");
-        out.push(Effect::Conclude { key: key.clone(), state: v1::RunnerState::Failed, reason });
+        out.push(Effect::EndUnstarted { key: key.clone(), state: v1::RunnerState::Failed, reason });
     }
 }
 
-fn on_observed(core: &mut Core, key: &RunnerKey, mut report: v1::Observation, out: &mut Out) {
+fn on_observed(core: &mut Core, key: &RunnerKey, mut report: v1::Observation, out: &mut Effects) {
     let Some(entry) = core.runners.get_mut(key) else { return };
     if entry.phase == Phase::Ended || report.rev < entry.report.rev {
         return;
@@ -121,7 +121,7 @@ fn on_exit_reread(core: &mut Core, key: &RunnerKey, mut report: v1::Observation)
 }
 
 /// Handles the cluster's acknowledgement of the reports up to `rev`. Only this removes an ended runner from memory.
-pub(super) fn on_ack(core: &mut Core, key: &RunnerKey, rev: u64, out: &mut Out) {
+pub(super) fn on_ack(core: &mut Core, key: &RunnerKey, rev: u64, out: &mut Effects) {
     if let Some(entry) = core.runners.get_mut(key) {
         entry.acked_rev = entry.acked_rev.max(rev);
     }

@@ -8,7 +8,7 @@ use stratavore_proto::v1;
 use stratavore_proto::v1::node_message::Message as FromNode;
 
 use super::world::{Dir, World, identity, key};
-use super::{Core, Effect, Finish, Inventory, LinkEvent, STARTS_MAX, on_link};
+use super::{Core, Effect, HaltCause, Inventory, LinkEvent, STARTS_MAX, on_link};
 use crate::epoch::Epoch;
 
 fn connected() -> World {
@@ -240,11 +240,11 @@ fn removal_stops_everything_and_ends_the_agent() {
     run_all(&mut world);
     world.deliver(FromNode::Removed(v1::Removed { reason: "by admin".into() }));
     while world.step() {}
-    assert_eq!((world.finished, world.live().len()), (Some(Finish::Removed), 0));
+    assert_eq!((world.finished, world.live().len()), (Some(HaltCause::Removed), 0));
     let mut revoked = World::new();
     let mut out = vec![];
     on_link(&mut revoked.core, LinkEvent::Revoked, 0, &mut out);
-    assert_eq!(out, [Effect::Finish(Finish::Removed)]);
+    assert_eq!(out, [Effect::Exit(HaltCause::Removed)]);
 }
 
 #[test]
@@ -253,7 +253,7 @@ fn unanswered_renewals_trigger_failovers_at_doubling_intervals() {
     for _ in 0..20 {
         world.tick(2_000_000_000);
     }
-    let failovers = world.effects.iter().filter(|effect| matches!(effect, Effect::Move(_))).count();
+    let failovers = world.effects.iter().filter(|effect| matches!(effect, Effect::Failover(_))).count();
     assert_eq!(failovers, 4, "after 2, 4, 8 and 16");
 }
 

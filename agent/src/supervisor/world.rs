@@ -14,7 +14,7 @@ use stratavore_proto::v1::node_message::Message as FromNode;
 
 use super::entry::is_final;
 use super::{
-    Core, Effect, Finish, Identity, Inventory, LinkEvent, Out, RunnerEvent, blank_report, on_disk, on_halt,
+    Core, Effect, HaltCause, Identity, Inventory, LinkEvent, Effects, RunnerEvent, blank_report, on_disk, on_halt,
     on_link, on_message, on_runner, on_tick,
 };
 use crate::epoch::{Epoch, RunnerKey};
@@ -55,7 +55,7 @@ pub(super) struct World {
     pub(super) incarnation: u64,
     pub(super) linked: bool,
     pub(super) connection: u64,
-    pub(super) finished: Option<Finish>,
+    pub(super) finished: Option<HaltCause>,
     pub(super) now_ns: u64,
     /// An older desired set that a lagging node may still send.
     pub(super) stale: Option<v1::Desired>,
@@ -100,8 +100,8 @@ impl World {
         }
     }
 
-    fn input(&mut self, f: impl FnOnce(&mut Core, &mut Out)) {
-        let mut out = Out::new();
+    fn input(&mut self, f: impl FnOnce(&mut Core, &mut Effects)) {
+        let mut out = Effects::new();
         f(&mut self.core, &mut out);
         self.effects.extend(out);
         self.core.check();
@@ -239,7 +239,7 @@ impl World {
         self.input(|core, out| on_disk(core, full, out));
     }
 
-    pub(super) fn halt(&mut self, finish: Finish) {
+    pub(super) fn halt(&mut self, finish: HaltCause) {
         self.input(|core, out| on_halt(core, finish, "host_stopped", out));
     }
 
@@ -294,30 +294,30 @@ impl World {
     pub(super) fn step(&mut self) -> bool {
         let Some(effect) = self.effects.pop_front() else { return false };
         match effect {
-            Effect::Intend { keys, seen } => self.record_intents(keys, seen, true),
+            Effect::RecordIntents { keys, seen } => self.record_intents(keys, seen, true),
             Effect::Spawn { key, .. } => self.spawn(&key),
             Effect::Stop { key, reason, .. } => self.exit(&key, &reason),
-            Effect::Conclude { key, state, reason } => {
+            Effect::EndUnstarted { key, state, reason } => {
                 let report = v1::Observation { rev: 1, reason, ..blank_report(&key, state) };
                 self.missing.remove(&key);
                 let before =
                     self.dirs.insert(key.clone(), Dir::Ended { report: report.clone(), acknowledged: false });
                 assert!(matches!(before, None | Some(Dir::Empty)), "{key} had started: {before:?}");
-                self.input(|core, out| on_runner(core, &key, RunnerEvent::Concluded(report), out));
+                self.input(|core, out| on_runner(core, &key, RunnerEvent::EndedUnstarted(report), out));
             }
-            Effect::Reap { key } => {
+            Effect::DismissShim { key } => {
                 if let Some(Dir::Ended { acknowledged, .. }) = self.dirs.get_mut(&key) {
                     *acknowledged = true;
                 }
             }
-            Effect::Discard { key } => {
+            Effect::DiscardIntent { key } => {
                 self.missing.remove(&key);
                 let removed = self.dirs.remove(&key);
                 assert!(matches!(removed, None | Some(Dir::Empty)), "{key} had started: {removed:?}");
             }
-            Effect::Recall { key } => {
+            Effect::RereadExit { key } => {
                 if let Some(Dir::Ended { report, .. }) = self.dirs.get(&key).cloned() {
-                    self.input(|core, out| on_runner(core, &key, RunnerEvent::Recalled(report), out));
+                    self.input(|core, out| on_runner(core, &key, RunnerEvent::ExitReread(report), out));
                 }
             }
             Effect::Send(message) => match *message {
@@ -331,8 +331,8 @@ impl World {
                 }
                 _ => {}
             },
-            Effect::Finish(finish) => self.finished = Some(finish),
-            Effect::Lease { .. } | Effect::ReportLoad | Effect::Move(_) => {}
+            Effect::Exit(finish) => self.finished = Some(finish),
+            Effect::SetDeadline { .. } | Effect::ReportLoad | Effect::Failover(_) => {}
         }
         true
     }
@@ -358,7 +358,7 @@ impl World {
                 self.missing.insert(key.clone());
                 RunnerEvent::IntentFailed { cause: "disk_full".into() }
             } else {
-                RunnerEvent::Intended
+                RunnerEvent::IntentRecorded
             };
             self.input(|core, out| on_runner(core, &key, event, out));
         }

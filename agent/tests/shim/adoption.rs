@@ -93,7 +93,7 @@ async fn a_shim_that_was_killed_is_lost_and_its_tree_gone() {
 
 /// Ends the runner without its socket, as a stop request does; returns how it ended.
 async fn ended_by_force(place: &Place) -> v1::Observation {
-    assert!(place.launcher.end(&place.dir(), true).unwrap(), "it lived until now");
+    assert!(place.launcher.signal_shim(&place.dir(), true).unwrap(), "it lived until now");
     match place.launcher.adopt(&place.dir()).await.unwrap() {
         Adoption::ShimLost(observation) => observation,
         other => panic!("{other:?}"),
@@ -104,7 +104,7 @@ async fn ended_by_force(place: &Place) -> v1::Observation {
 async fn is_silent(place: &Place, why: &str) {
     let identity = place.identity();
     match place.launcher.adopt(&place.dir()).await.unwrap() {
-        Adoption::Silent { observation, cause } => {
+        Adoption::Unresponsive { observation, cause } => {
             assert_eq!((observation.state(), observation.rev), (RunnerState::Running, 2));
             assert!(cause.contains(why), "{cause}");
         }
@@ -297,7 +297,7 @@ async fn a_data_directory_that_was_copied_to_another_disk_has_its_sessions() {
     client.input(b"all\n".to_vec(), false, "test").await.unwrap();
     let ended = end(&client).await;
     assert_eq!(ended.exit.as_ref().unwrap().code, Some(5));
-    stratavore_agent::runner::settle(&place.dir(), &ended).unwrap();
+    stratavore_agent::runner::store_exit_record(&place.dir(), &ended).unwrap();
     client.reap().await.unwrap();
     // Nothing of it needs the old disk any more.
     std::fs::remove_dir_all(&old).unwrap();
@@ -333,7 +333,7 @@ async fn a_session_that_a_restored_backup_does_not_know_is_taken_back() {
     let pid = place.identity().pid;
     std::fs::remove_dir_all(&runners).unwrap();
     std::fs::create_dir(&runners).unwrap();
-    place.launcher.take_back(&runners);
+    place.launcher.recover_stray_shims(&runners);
     assert_eq!(place.identity().pid, pid);
     let client = adopted(&place).await;
     client.stop(true, "").await.unwrap();

@@ -5,7 +5,7 @@ use stratavore_model::command::{
     RemoveHost, RemoveNode, Restart, Selector, SetMaintenance, SetQuota,
 };
 use stratavore_model::{
-    COMMAND_VERSION, Command, Epoch, HostId, HostRecord, HostState, OnDisconnect, RestartPolicy, Role,
+    NEWEST_CLUSTER_VERSION, Command, Epoch, HostId, HostRecord, HostState, OnDisconnect, RestartPolicy, Role,
     RunnerId, RunnerRecord, RunnerSpec, State,
 };
 
@@ -119,7 +119,7 @@ impl World {
             }
             ActKind::DeclareRunnerDead => self.dead_runner(whom),
             ActKind::DeclareHostDead => self.dead_host(whom),
-            ActKind::Finalize => Some(Command::Finalize(Finalize { version: COMMAND_VERSION })),
+            ActKind::Finalize => Some(Command::Finalize(Finalize { version: NEWEST_CLUSTER_VERSION })),
             ActKind::AddHost => return self.add_host(),
             ActKind::Reinstall => return self.reinstall(whom),
             ActKind::BringBack => return self.bring_back(self.machine_of(whom)),
@@ -221,7 +221,7 @@ impl World {
         let joiner = Joiner::Node {
             addresses: addresses(number),
             version: "sim".into(),
-            max_version: COMMAND_VERSION,
+            max_version: NEWEST_CLUSTER_VERSION,
         };
         self.question(Question::Join(RedeemToken { token: id, secret_sha256: [7; 32], spki, joiner }));
     }

@@ -7,7 +7,7 @@ use stratavore_agent::epoch::RunnerKey;
 use stratavore_agent::sans_io::{DeadShim, Deadlines, MissingIntents};
 use stratavore_agent::shim::wire;
 use stratavore_agent::supervisor::{
-    Core, Deadline, Effect, Identity, Inventory, LinkEvent, Out, RunnerEvent, on_link, on_message, on_runner,
+    Core, Deadline, Effect, Identity, Inventory, LinkEvent, Effects, RunnerEvent, on_link, on_message, on_runner,
     on_tick,
 };
 use stratavore_proto::v1;
@@ -71,7 +71,7 @@ impl World {
         if self.is(Mutant::RestartRenewsLease) {
             attached.iter().for_each(|key| self.lease_anew(machine, key));
         }
-        let (observed, unclear) = (attached.clone(), inventory.unclear.clone());
+        let (observed, unclear) = (attached.clone(), inventory.undetermined.clone());
         let identity = self.identity(machine);
         let subject = &mut self.machines[machine];
         subject.agent_life += 1;
@@ -134,7 +134,7 @@ impl World {
             attached.insert(key.clone());
             inventory.observed.push(shim.report());
         } else if shim.is_some() {
-            inventory.unclear.push(key.clone());
+            inventory.undetermined.push(key.clone());
         } else if let Some(record) = &dir.record {
             inventory.observed.push(record.clone());
         } else if dir.identity.is_some() {
@@ -156,7 +156,7 @@ impl World {
             self.tell(machine, key, RunnerEvent::Readopted(report.clone()));
         }
         self.tell(machine, key, RunnerEvent::Observed(report));
-        self.tell(machine, key, RunnerEvent::Leased(Some(held)));
+        self.tell(machine, key, RunnerEvent::LeaseReported(Some(held)));
     }
 
     /// A shim died without reporting: kills its remaining processes and writes the record now.
@@ -209,8 +209,8 @@ impl World {
     }
 
     /// Feeds the core and carries out what it asks for.
-    pub(super) fn core(&mut self, machine: usize, input: impl FnOnce(&mut Core, &mut Out)) {
-        let mut out = Out::new();
+    pub(super) fn core(&mut self, machine: usize, input: impl FnOnce(&mut Core, &mut Effects)) {
+        let mut out = Effects::new();
         let Some(agent) = &mut self.machines[machine].agent else { return };
         input(&mut agent.core, &mut out);
         for effect in out {
@@ -252,19 +252,19 @@ impl World {
 
     fn execute(&mut self, machine: usize, mut effect: Effect) {
         if self.is(Mutant::LeaseFromReceipt)
-            && let Effect::Lease { deadline, .. } | Effect::Spawn { deadline, .. } = &mut effect
+            && let Effect::SetDeadline { deadline, .. } | Effect::Spawn { deadline, .. } = &mut effect
             && let Some(agent) = self.machines[machine].agent.as_ref().filter(|_| deadline.is_finite())
         {
             *deadline = Deadline::at(deadline.ns() + 1000 * agent.core.last_rtt_us());
         }
         match effect {
-            Effect::Intend { keys, seen } => self.write(machine, Op::Intend { keys, seen }),
-            Effect::Conclude { key, state, reason } => {
+            Effect::RecordIntents { keys, seen } => self.write(machine, Op::Intend { keys, seen }),
+            Effect::EndUnstarted { key, state, reason } => {
                 self.write(machine, Op::Conclude { key, state, reason });
             }
-            Effect::Discard { key } => self.write(machine, Op::Discard(key)),
+            Effect::DiscardIntent { key } => self.write(machine, Op::Discard(key)),
             Effect::Spawn { key, start, deadline } => self.spawn(machine, &key, &start, deadline),
-            Effect::Lease { key, deadline, lower } => {
+            Effect::SetDeadline { key, deadline, lower } => {
                 let agent = self.machines[machine].agent.as_ref();
                 if agent.is_some_and(|agent| agent.deadlines.want(&key, deadline, lower)) {
                     self.at_agent(machine, MS, What::Wish(key));
@@ -273,16 +273,16 @@ impl World {
             Effect::Stop { key, force, reason } => {
                 self.at_agent(machine, MS, What::Stop { key, force, reason });
             }
-            Effect::Reap { key } => self.at_agent(machine, 2 * MS, What::Reap(key)),
-            Effect::Recall { key } => self.recall(machine, &key),
+            Effect::DismissShim { key } => self.at_agent(machine, 2 * MS, What::Reap(key)),
+            Effect::RereadExit { key } => self.recall(machine, &key),
             Effect::Send(message) => {
                 if let Some(link) = self.machines[machine].agent.as_ref().and_then(|agent| agent.link) {
                     self.tell_node(link, *message);
                 }
             }
             Effect::ReportLoad => {}
-            Effect::Move(wish) => self.look_for_another(machine, wish.kind),
-            Effect::Finish(finish) => self.finished(machine, finish),
+            Effect::Failover(wish) => self.look_for_another(machine, wish.kind),
+            Effect::Exit(finish) => self.finished(machine, finish),
         }
     }
 
@@ -312,7 +312,7 @@ impl World {
             if let (Some(held), Some(dir)) = (told, subject.disk.dirs.get_mut(key)) {
                 dir.deadline_ns = held.deadline.to_wire();
             }
-            self.tell(machine, key, RunnerEvent::Leased(told));
+            self.tell(machine, key, RunnerEvent::LeaseReported(told));
             self.schedule_wake(machine, key);
         }
         self.at_agent(machine, MS, What::Wish(key.clone()));

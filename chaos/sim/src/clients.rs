@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use stratavore_cli::clock_skew::told_by;
+use stratavore_cli::clock_skew::cluster_time_from_refusal;
 use stratavore_model::command::{Joiner, Launch, RedeemToken};
 use stratavore_model::{Actor, Command, Entry, Rejected, Reply, RunnerId};
 use stratavore_node::sans_io::{is_off, requests};
@@ -340,7 +340,7 @@ impl World {
     /// As in the command line: a first attempt that was refused for its timestamp had no effect, so it is retried once with the
     /// cluster's time.
     fn client_refused(&mut self, number: usize, rejected: &Rejected) {
-        let told = told_by(&requests::refused(rejected.clone()));
+        let told = cluster_time_from_refusal(&requests::refused(rejected.clone()));
         let Some(client) = self.clients.clients.get(number) else { return };
         let (is_first, unsure) = (client.first == 1, client.sent > 1);
         let anew = told.filter(|_| is_first && !unsure && !self.is(Mutant::RefusedForGood));

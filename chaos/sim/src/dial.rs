@@ -1,8 +1,8 @@
 //! How an agent connects to a node, and to a second one while it keeps the first (P17). Dial order and timing do not affect safety, so
 //! they are simulated here instead of using the agent's socket code.
 
-use stratavore_agent::sans_io::is_decision;
-use stratavore_agent::supervisor::{LinkEvent, MoveKind};
+use stratavore_agent::sans_io::proves_quorum;
+use stratavore_agent::supervisor::{LinkEvent, FailoverCause};
 use stratavore_model::query::Admission;
 use stratavore_proto::v1;
 use stratavore_proto::v1::{agent_message, node_message};
@@ -26,7 +26,7 @@ const LATER: &str = "later_incarnation";
 #[derive(Debug)]
 pub(super) struct Search {
     /// None: there is no current link.
-    kind: Option<MoveKind>,
+    kind: Option<FailoverCause>,
     try_number: u64,
     link: Option<usize>,
     /// The node has welcomed this host; also the messages received after that, while waiting for its answer to a renewal.
@@ -36,14 +36,14 @@ pub(super) struct Search {
 
 impl World {
     /// Dials the next node.
-    pub(super) fn dial(&mut self, machine: usize, kind: Option<MoveKind>) {
+    pub(super) fn dial(&mut self, machine: usize, kind: Option<FailoverCause>) {
         let nodes = self.nodes.len();
         let present = self.machines[machine].agent.as_ref().and_then(|agent| agent.link);
         let avoid = present.and_then(|link| self.links.get(&link)).map(|link| link.node);
         let Some(agent) = &mut self.machines[machine].agent else { return };
         agent.tries += 1;
         let (tries, mut node) = (agent.tries, (machine + usize::try_from(agent.tries).unwrap_or(0)) % nodes);
-        if kind.is_some_and(|kind| kind != MoveKind::Silent) && avoid == Some(node) {
+        if kind.is_some_and(|kind| kind != MoveKind::Unresponsive) && avoid == Some(node) {
             node = (node + 1) % nodes;
         }
         // No agent is told about a removed node.
@@ -139,7 +139,7 @@ impl World {
     }
 
     /// The core wants another link; the current one stays until the new one answers.
-    pub(super) fn look_for_another(&mut self, machine: usize, kind: MoveKind) {
+    pub(super) fn look_for_another(&mut self, machine: usize, kind: FailoverCause) {
         let agent = self.machines[machine].agent.as_ref();
         if agent.is_some_and(|agent| agent.link.is_some() && agent.search.is_none()) {
             self.dial(machine, Some(kind));
@@ -204,7 +204,7 @@ impl World {
                 }
                 let host_epoch = welcome.host_epoch;
                 search.welcome = Some(Box::new(welcome));
-                let proven = matches!(search.kind, None | Some(MoveKind::Leaving));
+                let proven = matches!(search.kind, None | Some(MoveKind::NodeStopping));
                 let renewal = if proven { None } else { agent.core.renewal(now_ns) };
                 match renewal.filter(|renewal| renewal.host_epoch == host_epoch) {
                     Some(renewal) => self.tell_node(link, agent_message::Message::Renewal(renewal)),
@@ -216,8 +216,8 @@ impl World {
             node_message::Message::Refused(refused) if refused.code == LATER => {}
             // It concerns no link.
             node_message::Message::Refused(refused) => {
-                agent.used = agent.used.max(stratavore_agent::sans_io::used_connection(&refused));
-                if of_its_own && is_decision(&refused.code) {
+                agent.used = agent.used.max(stratavore_agent::sans_io::highest_used_connection(&refused));
+                if of_its_own && proves_quorum(&refused.code) {
                     agent.answered_at = self.now;
                 }
                 self.take_message(machine, node_message::Message::Refused(refused));

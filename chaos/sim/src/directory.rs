@@ -3,7 +3,7 @@
 
 use stratavore_agent::epoch::RunnerKey;
 use stratavore_agent::supervisor::RunnerEvent;
-use stratavore_model::REVISED_SINCE;
+use stratavore_model::VERSION_6;
 use stratavore_proto::v1;
 
 use super::clock::{MS, Ns, SECOND};
@@ -80,7 +80,7 @@ impl World {
                 self.without_shim(machine, key)
             }
         };
-        let event = Box::new(RunnerEvent::Recalled(report));
+        let event = Box::new(RunnerEvent::ExitReread(report));
         self.at_agent(machine, MS, What::Told(key.clone(), event));
     }
 
@@ -93,7 +93,7 @@ impl World {
         let ordered = subject.disk.dirs.values().any(|dir| dir.identity.is_none() && dir.record.is_none());
         let state = &self.log.mirror;
         let calm =
-            !ordered && !self.has_news(machine) && state.is_at(REVISED_SINCE) && state.hosts_present() > 1;
+            !ordered && !self.has_news(machine) && state.is_at(VERSION_6) && state.hosts_present() > 1;
         if calm && subject.powered && !subject.retired && !subject.cloned {
             self.clone_machine(machine, COPYING);
             if let Some(copy) = self.machines.last_mut() {

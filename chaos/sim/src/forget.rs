@@ -24,7 +24,7 @@ pub(super) struct Trims {
 impl World {
     /// A leader looks at the bounds.
     pub(super) fn look_at_bounds(&mut self, node: usize) {
-        let (now, look) = (self.now, Ns::try_from(Trimming::LOOK.as_nanos()).unwrap_or(Ns::MAX));
+        let (now, look) = (self.now, Ns::try_from(Trimming::CHECK_INTERVAL.as_nanos()).unwrap_or(Ns::MAX));
         let Some(lead) = &mut self.nodes[node].lead else { return };
         if now >= lead.trims.look_at {
             lead.trims.look_at = now + look;
@@ -58,7 +58,7 @@ impl World {
         };
         lead.trims.under_way = false;
         if let Ok(index) = index {
-            lead.trims.core.done(at, index);
+            lead.trims.core.record_trim(at, index);
             self.trim(node);
         }
     }

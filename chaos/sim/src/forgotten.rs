@@ -4,7 +4,7 @@
 use stratavore_model::command::{Joiner, NoteForgotten, RedeemToken};
 use stratavore_model::query::{Admission, admission};
 use stratavore_model::{
-    Actor, Command, Entry, Epoch, HostId, REVISED_SINCE, Role, RunnerId, SpkiHash, State, TokenRecord,
+    Actor, Command, Entry, Epoch, HostId, VERSION_6, Role, RunnerId, SpkiHash, State, TokenRecord,
     TokenState,
 };
 use stratavore_node::sans_io::FORGOTTEN_HOSTS_WAIT;
@@ -115,7 +115,7 @@ impl World {
             // An operator abandoned the host along with its runners.
             Admission::Removed => true,
             Admission::Unknown => {
-                !self.log.mirror.is_at(REVISED_SINCE)
+                !self.log.mirror.is_at(VERSION_6)
                     || self.now - self.machines[machine].unheard_at <= waited
             }
         }
@@ -128,6 +128,6 @@ mod tests {
 
     #[test]
     fn p30_a_restored_cluster_waits_for_longer_than_an_agent_is_silent() {
-        assert!(FORGOTTEN_HOSTS_WAIT > stratavore_agent::sans_io::SILENT_MAX);
+        assert!(FORGOTTEN_HOSTS_WAIT > stratavore_agent::sans_io::REDIAL_INTERVAL_MAX);
     }
 }

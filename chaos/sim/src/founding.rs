@@ -7,7 +7,7 @@ use stratavore_model::command::{
     CreateProject, CreateToken, InitCluster, Joiner, RaiseIncarnation, RedeemToken, SetNodeAddress,
 };
 use stratavore_model::{
-    Actor, COMMAND_VERSION, Changes, Command, Entry, HostId, LogPosition, Millis, NodeAddresses, Reply, Role,
+    Actor, NEWEST_CLUSTER_VERSION, Changes, Command, Entry, HostId, LogPosition, Millis, NodeAddresses, Reply, Role,
     SecretBytes, SpkiHash, State, TokenId,
 };
 
@@ -60,7 +60,7 @@ impl World {
     }
 
     pub(super) fn found(&mut self) {
-        let max_version = self.plan.version.min(COMMAND_VERSION);
+        let max_version = self.plan.version.min(NEWEST_CLUSTER_VERSION);
         let founder = InitCluster {
             cluster: "0123456789abcdef".parse().unwrap_or_else(|_| unreachable!("a valid id")),
             nonce: [5; 16],
@@ -124,12 +124,12 @@ impl World {
 
     /// The node is stopped and started with a program that knows the newest version.
     pub(super) fn upgrade_node(&mut self, drawn: u64) {
-        let old = |node: &usize| self.nodes[*node].max_version < COMMAND_VERSION;
+        let old = |node: &usize| self.nodes[*node].max_version < NEWEST_CLUSTER_VERSION;
         let old: Vec<usize> = (0..self.nodes.len()).filter(old).collect();
         let at = usize::try_from(drawn % old.len().max(1) as u64).unwrap_or(0);
         if let Some(node) = old.get(at).copied() {
             self.note(|| format!("node {} gets the newer program", node + 1));
-            self.nodes[node].max_version = COMMAND_VERSION;
+            self.nodes[node].max_version = NEWEST_CLUSTER_VERSION;
             self.crash_node(node, SECOND);
         }
     }

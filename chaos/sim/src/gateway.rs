@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use stratavore_model::{Actor, Command, Entry, Epoch, HostId, HostState, Reply, RunnerId};
 use stratavore_node::sans_io::{
-    Arrival, Periods, RenewalReply as Said, SentState, Touched, acknowledgement, check_cluster, hello_entry,
-    known, outcome, report_entry,
+    NewConnection, Periods, RenewalReply as Said, SentState, ChangedRunners, acknowledgement, check_cluster, hello_entry,
+    known_starts, outcome, report_entry,
 };
 use stratavore_proto::v1::{self, agent_message, node_message};
 
@@ -77,14 +77,14 @@ impl World {
             Some(_) => {}
         }
         if let Err(refusal) = check_cluster(state, &hello) {
-            return self.close_link(link, refusal.said().ok());
+            return self.close_link(link, refusal.into_message().ok());
         }
         if self.is(Mutant::LongListRefused) && hello.runners.len() > LONG_LIST {
             let (code, message) = ("too_many".to_owned(), String::new());
             let refused = v1::Refused { code, message, covered: Vec::new() };
             return self.close_link(link, Some(node_message::Message::Refused(refused)));
         }
-        let (known, connection) = (known(&hello), hello.connection);
+        let (known, connection) = (known_starts(&hello), hello.connection);
         let entry = hello_entry(host, node_id(node), hello, self.wall_of_node(node));
         self.propose(node, entry, Done::Hello { link, host, known, connection });
     }
@@ -107,7 +107,7 @@ impl World {
             return self.close_link(link, Some(node_message::Message::Refused(refused)));
         };
         match outcome(&self.nodes[node].state, host, reply) {
-            Err(refusal) => self.close_link(link, refusal.said().ok()),
+            Err(refusal) => self.close_link(link, refusal.into_message().ok()),
             Ok((host_epoch, acknowledged)) => {
                 if let Some(present) = self.nodes[node].agents.get(&host) {
                     if present.connection > connection {
@@ -118,7 +118,7 @@ impl World {
                 }
                 let subject = &mut self.nodes[node];
                 subject.agents.insert(host, AgentLink { link, host_epoch, connection });
-                let arrival = Arrival { host, serial: link as u64, host_epoch, known, acknowledged };
+                let arrival = NewConnection { host, serial: link as u64, host_epoch, known_starts: known, acknowledged };
                 let messages = subject.sent_state.welcome(&subject.state, subject.applied, arrival, PERIODS);
                 for message in messages {
                     self.tell_agent(link, Word::Down(message));
@@ -267,7 +267,7 @@ impl World {
         at > 0 && self.now - at <= FRESH
     }
 
-    pub(super) fn dispatch(&mut self, node: usize, touched: &Touched) {
+    pub(super) fn dispatch(&mut self, node: usize, touched: &ChangedRunners) {
         if touched.jumped || self.nodes[node].stale || !self.is_fresh(node) {
             return self.push_everything(node);
         }

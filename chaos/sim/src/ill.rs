@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use stratavore_model::{
-    HostId, HostRecord, HostState, LeaseBound, Millis, OnDisconnect, REVISED_SINCE, RunnerRecord,
+    HostId, HostRecord, HostState, LeaseBound, Millis, OnDisconnect, VERSION_6, RunnerRecord,
     RunnerState, Want,
 };
 
@@ -42,7 +42,7 @@ impl World {
         });
         let able: Vec<usize> = able.map(|(number, _)| number).collect();
         let Some(machine) = random.pick(&able).copied() else { return };
-        if able.len() < 2 || !state.is_at(REVISED_SINCE) {
+        if able.len() < 2 || !state.is_at(VERSION_6) {
             return;
         }
         self.machines[machine].power.ill = Some(ill);
@@ -54,7 +54,7 @@ impl World {
 
     /// Finds work that was lost with a machine and not restarted in time.
     pub(super) fn find_stranded(&self, found: &mut BTreeMap<String, String>) {
-        if !self.log.mirror.is_at(REVISED_SINCE) {
+        if !self.log.mirror.is_at(VERSION_6) {
             return;
         }
         for runner in self.log.mirror.runners().filter(|runner| runner.occupies().is_some()) {
@@ -102,8 +102,8 @@ impl World {
         let free: Vec<&HostRecord> = state.hosts().filter(has_room).collect();
         let waits = |runner: &&RunnerRecord| {
             // Before version 6 a name meant the one host that had it at the launch, be it gone by now.
-            let may = runner.spec.host.is_empty() || state.is_at(REVISED_SINCE);
-            may && runner.state == RunnerState::Pending && runner.admitted && runner.backs_off(now).is_none()
+            let may = runner.spec.host.is_empty() || state.is_at(VERSION_6);
+            may && runner.state == RunnerState::Pending && runner.admitted && runner.backoff_until(now).is_none()
         };
         for runner in state.runners().filter(waits) {
             let asked_for = |host: &&&HostRecord| {

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use stratavore_model::command::{Assign, Placement};
 use stratavore_model::{Actor, Command, Entry, HostId, Millis, Reply};
 use stratavore_node::sans_io::{
-    Leases, Moment, PlanningInput, RenewalDecision, RenewalReply, StateClock, judge, planning_input,
+    Leases, Moment, QueuePlan, RenewalDecision, RenewalReply, StateClock, decide_renewal, plan_queue,
 };
 use stratavore_proto::v1;
 
@@ -213,8 +213,8 @@ impl World {
                 let Some(leases) = &mut lead.leases else { return };
                 let received = moment(received, lead.origin);
                 let idle = self.plan.idle_renewals_per_second();
-                let RenewalDecision { reachable, word, due } =
-                    judge(leases, &subject.state, subject.applied, host, renewal, received, idle);
+                let RenewalDecision { reachable, answer: word, follow_up: due } =
+                    decide_renewal(leases, &subject.state, subject.applied, host, renewal, received, idle);
                 if let Some(command) = due {
                     lead.agenda.push_front(Chore::Propose(command));
                 }
@@ -281,8 +281,8 @@ impl World {
         let subject = &mut self.nodes[node];
         let Some(lead) = subject.lead.as_mut().filter(|lead| !lead.assigning) else { return };
         lead.placed_at = self.now;
-        let looked = planning_input(&mut lead.state_clock, &subject.state, wall, moment(now, lead.origin));
-        let Some(PlanningInput { plan, due: _, at }) = looked else { return };
+        let looked = plan_queue(&mut lead.state_clock, &subject.state, wall, moment(now, lead.origin));
+        let Some(QueuePlan { plan, due: _, at }) = looked else { return };
         let Some(entry) = plan.entries().next() else { return };
         lead.assigning = true;
         let placements = entry.iter().map(|&(runner, host)| Placement { runner, host }).collect();

@@ -81,7 +81,7 @@ impl World {
                             events.push((key, RunnerEvent::IntentFailed { cause }));
                         } else {
                             disk.dirs.entry(key.clone()).or_insert_with(|| Dir::blank(now));
-                            agent.missing_intents.settle(&key);
+                            agent.missing_intents.resolve(&key);
                             intended.push(key);
                         }
                     }
@@ -94,8 +94,8 @@ impl World {
                     let report = concluded(&key, state, reason, wall);
                     let dir = disk.dirs.entry(key.clone()).or_insert_with(|| Dir::blank(now));
                     dir.record = Some(report.clone());
-                    agent.missing_intents.settle(&key);
-                    events.push((key, RunnerEvent::Concluded(report)));
+                    agent.missing_intents.resolve(&key);
+                    events.push((key, RunnerEvent::EndedUnstarted(report)));
                 }
                 Op::Acknowledge(key) => {
                     if let Some(dir) = disk.dirs.get_mut(&key) {
@@ -103,7 +103,7 @@ impl World {
                     }
                 }
                 Op::Discard(key) => {
-                    agent.missing_intents.settle(&key);
+                    agent.missing_intents.resolve(&key);
                     disk.dirs.remove(&key);
                 }
                 Op::NextConnection => {
@@ -112,10 +112,10 @@ impl World {
                 }
             }
         }
-        disk.seen = disk.seen.max(agent.missing_intents.durable(seen));
+        disk.seen = disk.seen.max(agent.missing_intents.safe_watermark(seen));
         let durable = disk.seen;
         events.extend(intended.into_iter().map(|key| {
-            let event = agent.missing_intents.made(&key, durable);
+            let event = agent.missing_intents.on_directory_created(&key, durable);
             (key, event)
         }));
         if !again.is_empty() {

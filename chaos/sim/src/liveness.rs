@@ -5,9 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use stratavore_model::{
-    HostId, HostRecord, HostState, Millis, OnDisconnect, REVISED_SINCE, RunnerRecord, RunnerState, Want,
+    HostId, HostRecord, HostState, Millis, OnDisconnect, VERSION_6, RunnerRecord, RunnerState, Want,
 };
-use stratavore_node::sans_io::{FORGOTTEN_HOSTS_WAIT, StateClock, planning_input};
+use stratavore_node::sans_io::{FORGOTTEN_HOSTS_WAIT, StateClock, plan_queue};
 
 use super::clock::{MS, Ns, SECOND};
 use super::world::World;
@@ -97,7 +97,7 @@ impl World {
 
     /// Somebody reboots the machines on which something is left that no signal ends.
     fn end_leftovers(&mut self) {
-        if !self.log.mirror.is_at(REVISED_SINCE) {
+        if !self.log.mirror.is_at(VERSION_6) {
             return;
         }
         let left =
@@ -128,7 +128,7 @@ impl World {
     /// The first release takes a machine that booted twice within seconds for its own copy, until `cluster finalize`.
     fn unready_hosts(&self) -> Vec<&HostRecord> {
         let working = self.working_hosts();
-        let revised = self.log.mirror.is_at(REVISED_SINCE);
+        let revised = self.log.mirror.is_at(VERSION_6);
         let heard = |host: &&HostRecord| working.contains(&host.id) && (revised || !host.cloned);
         self.log.mirror.hosts().filter(heard).filter(|host| host.state != HostState::Ready).collect()
     }
@@ -168,7 +168,7 @@ impl World {
         if !runner.is_live() {
             let named = runner.exit.as_ref().is_some_and(|exit| !exit.leftovers.is_empty());
             // A reboot ended the leftover processes.
-            let owed = !runner.settled && (!named || self.log.mirror.is_at(REVISED_SINCE));
+            let owed = !runner.settled && (!named || self.log.mirror.is_at(VERSION_6));
             return owed.then(|| format!("nobody has shown it dead: {}", runner.reason));
         }
         if let Some(lost) = runner.lost {
@@ -226,7 +226,7 @@ impl World {
     fn find_placeable(&self, found: &mut BTreeMap<String, String>) {
         let wall = Millis(self.wall(0));
         let mut clock = StateClock::default();
-        let looked = planning_input(&mut clock, &self.log.mirror, wall, FORGOTTEN_HOSTS_WAIT);
+        let looked = plan_queue(&mut clock, &self.log.mirror, wall, FORGOTTEN_HOSTS_WAIT);
         for (runner, _) in looked.into_iter().flat_map(|looked| looked.plan.assign) {
             found.insert(format!("placeable {runner}"), format!("runner {runner} waits beside free room"));
         }

@@ -84,7 +84,7 @@ fn main() -> ExitCode {
 }
 
 fn alter_row(data_dir: &Path, fit_digest: bool) -> anyhow::Result<bool> {
-    let digest = if fit_digest { AlteredDigest::Fitted } else { AlteredDigest::Kept };
+    let digest = if fit_digest { AlteredDigest::Recomputed } else { AlteredDigest::Kept };
     let altered = fault::alter_rows(data_dir, digest)?;
     anyhow::ensure!(
         !altered.projects.is_empty(),

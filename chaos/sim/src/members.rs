@@ -126,7 +126,7 @@ impl World {
                 continue;
             }
             let mut fresh = Node::new(node, of + 1, 0);
-            fresh.max_version = stratavore_model::COMMAND_VERSION;
+            fresh.max_version = stratavore_model::NEWEST_CLUSTER_VERSION;
             fresh.up = false;
             if again {
                 fresh.life = self.nodes[node].life + 1;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use stratavore_model::{Changes, Entry, Epoch, HostId, NodeId, Reply, RowKey, RunnerId, SpkiHash, State};
-use stratavore_node::sans_io::{Clocks, Moment, SentState, Touched};
+use stratavore_node::sans_io::{Clocks, Moment, SentState, ChangedRunners};
 use stratavore_proto::v1;
 
 use super::clients::Question;
@@ -386,7 +386,7 @@ impl World {
 
     /// What follows from newly applied entries.
     pub(super) fn on_applied(&mut self, node: usize, index: u64, changes: &Changes, jumped: bool) {
-        let mut touched = Touched { index, jumped, ..Touched::default() };
+        let mut touched = ChangedRunners { index, jumped, ..ChangedRunners::default() };
         for (key, _) in changes.row_refs() {
             if let RowKey::Runner(id) = key {
                 touched.runners.insert(*id);

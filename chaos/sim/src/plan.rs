@@ -1,8 +1,8 @@
 //! The plan of one seed: the shape of the cluster, what people do, and which faults happen when. Everything here derives from the seed,
 //! so that one part can be left out without changing the rest.
 
-use stratavore_model::LeaseNumbers;
-use stratavore_model::command::{COMMAND_VERSION, FIRST_RELEASE};
+use stratavore_model::LeaseSettings;
+use stratavore_model::command::{NEWEST_CLUSTER_VERSION, FIRST_RELEASE};
 
 use super::acts::{Act, ActKind};
 use super::clock::{Ns, SECOND};
@@ -33,7 +33,7 @@ pub(super) struct Plan {
     pub(super) heals_at: Ns,
     pub(super) nodes: Vec<i64>,
     pub(super) hosts: Vec<HostPlan>,
-    pub(super) lease: LeaseNumbers,
+    pub(super) lease: LeaseSettings,
     /// P22: the version at which the cluster was founded.
     pub(super) version: u32,
     pub(super) faults: Vec<Fault>,
@@ -60,7 +60,7 @@ impl Plan {
         let nodes = (0..nodes).map(|_| clock_error(&mut random)).collect();
         let hosts = (0..random.between(1, 5)).map(|_| host(&mut random)).collect();
         let lease = lease(&mut random);
-        let version = if random.chance(200) { FIRST_RELEASE } else { COMMAND_VERSION };
+        let version = if random.chance(200) { FIRST_RELEASE } else { NEWEST_CLUSTER_VERSION };
         let faults = faults(seed, heals_at, only);
         let acts = acts(seed, heals_at);
         Self { seed, heals_at, nodes, hosts, lease, version, faults, acts, mutant: None }
@@ -81,13 +81,13 @@ fn host(random: &mut Random) -> HostPlan {
 }
 
 /// Short ones mostly, so that holds pass many times in ten minutes; the defaults now and then.
-fn lease(random: &mut Random) -> LeaseNumbers {
+fn lease(random: &mut Random) -> LeaseSettings {
     if random.chance(100) {
-        return LeaseNumbers::default();
+        return LeaseSettings::default();
     }
     let ttl_ms = *random.pick(&[3_000, 5_000, 8_000]).unwrap_or(&5_000);
     let hold_ms = *random.pick(&[ttl_ms, 2 * ttl_ms, 20_000, 40_000]).unwrap_or(&20_000);
-    LeaseNumbers {
+    LeaseSettings {
         ttl_ms,
         renew_ms: ttl_ms / 7,
         kill_grace_ms: random.between(200, 1_000),

@@ -1,7 +1,7 @@
 //! Machines that shut down cleanly, and machines that keep rebooting.
 
 use stratavore_agent::epoch::RunnerKey;
-use stratavore_agent::supervisor::{Finish, on_halt};
+use stratavore_agent::supervisor::{HaltCause, on_halt};
 
 use super::clock::{MS, Ns, SECOND};
 use super::ill::Ill;
@@ -93,19 +93,19 @@ impl World {
     }
 
     /// What runners end of.
-    fn shutdown(&self) -> Finish {
-        if self.is(Mutant::ShutdownIsAWish) { Finish::HostStopped } else { Finish::HostShutdown }
+    fn shutdown(&self) -> HaltCause {
+        if self.is(Mutant::ShutdownIsAWish) { HaltCause::HostStopped } else { HaltCause::HostShutdown }
     }
 
     pub(super) fn halt(&mut self, machine: usize) {
         let reason = self.shutdown().reason();
-        self.core(machine, |core, out| on_halt(core, Finish::HostShutdown, reason, out));
+        self.core(machine, |core, out| on_halt(core, HaltCause::HostShutdown, reason, out));
     }
 
     /// The agent has nothing left to do.
-    pub(super) fn finished(&mut self, machine: usize, finish: Finish) {
+    pub(super) fn finished(&mut self, machine: usize, finish: HaltCause) {
         self.agent_dies(machine);
-        if finish == Finish::Removed {
+        if finish == HaltCause::Removed {
             self.machines[machine].retired = true;
             let name = self.machines[machine].name.clone();
             self.note(|| format!("the agent of {name} ends: the host was removed"));

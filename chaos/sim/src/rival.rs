@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use stratavore_agent::sans_io::may_be_left;
+use stratavore_agent::sans_io::may_switch_incarnation;
 use stratavore_model::command::RaiseIncarnation;
 use stratavore_model::{Actor, Changes, Command, Entry, LogPosition, Millis, State};
 use stratavore_node::sans_io::check_cluster;
@@ -92,7 +92,7 @@ impl World {
         let Some(agent) = &subject.agent else { return 0 };
         let silent = Duration::from_nanos(self.now.saturating_sub(agent.answered_at));
         let round = usize::try_from(agent.failures).is_ok_and(|failures| failures >= self.nodes.len());
-        let lost = may_be_left(silent) && round;
+        let lost = may_switch_incarnation(silent) && round;
         if lost || self.is(Mutant::LaterIncarnationWins) { 0 } else { subject.disk.followed }
     }
 

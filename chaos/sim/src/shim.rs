@@ -2,9 +2,9 @@
 //! state.
 
 use stratavore_agent::epoch::RunnerKey;
-use stratavore_agent::sans_io::{Countdown, Ended, Outcome, ShimState, StopAction, StopSequence};
+use stratavore_agent::sans_io::{Countdown, ProcessExit, Outcome, ShimState, StopAction, StopSequence};
 use stratavore_agent::shim::wire;
-use stratavore_agent::supervisor::{Deadline, RunnerEvent, Terms};
+use stratavore_agent::supervisor::{Deadline, RunnerEvent, DisconnectPolicy};
 use stratavore_proto::v1;
 
 use super::agent::Agent;
@@ -91,7 +91,7 @@ impl Shim {
 
     pub(super) fn held(&self) -> stratavore_agent::supervisor::ShimLease {
         let lease = self.countdown.lease();
-        let terms = Terms { keep: lease.keep, hold_ms: lease.hold_ms };
+        let terms = DisconnectPolicy { keep: lease.keep, hold_ms: lease.hold_ms };
         stratavore_agent::supervisor::ShimLease { deadline: Deadline::from_wire(lease.deadline_ns), terms }
     }
 
@@ -200,7 +200,7 @@ impl World {
             agent.attached.insert(key.clone());
         }
         self.tell(machine, key, RunnerEvent::Observed(report));
-        self.tell(machine, key, RunnerEvent::Leased(Some(held)));
+        self.tell(machine, key, RunnerEvent::LeaseReported(Some(held)));
         self.schedule_wake(machine, key);
     }
 
@@ -303,7 +303,7 @@ impl World {
         shim.stop_sequence.done();
         shim.countdown.disarm();
         shim.stage = Stage::Ended;
-        let ended = Ended { status: shim.tree.status, user_us: 0, system_us: 0, max_rss_bytes: 0 };
+        let ended = ProcessExit { status: shim.tree.status, user_us: 0, system_us: 0, max_rss_bytes: 0 };
         let ended = leftovers.is_empty().then_some(ended);
         shim.state.ended(Outcome { ended, oom_killed: false, leftovers, dropped_bytes: 0 }, 0, wall);
         let report = shim.report();

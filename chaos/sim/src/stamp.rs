@@ -57,13 +57,13 @@ impl World {
             let answers = there.up && there.paused == 0;
             if other != node && answers && self.network.is_joined(Spot::Node(node), Spot::Node(other)) {
                 let wall = self.wall_of_node(other);
-                self.nodes[node].clocks.learn(node_id(other), wall, instant);
+                self.nodes[node].clocks.record_sample(node_id(other), wall, instant);
             }
         }
         let (own, subject) = (self.wall_of_node(node), &self.nodes[node]);
         let off = subject.clocks.ahead_ms(own, instant).is_some_and(is_off);
         if off && subject.leads() == Some(self.log.term) && self.can_serve(node) {
-            let right = subject.clocks.right(own, instant);
+            let right = subject.clocks.accurate_voters(own, instant);
             let able = (0..self.nodes.len())
                 .find(|other| right.contains(&node_id(*other)) && self.can_serve(*other));
             if let Some(other) = able {

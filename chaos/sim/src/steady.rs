@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use stratavore_cli::clock_skew::told_by;
+use stratavore_cli::clock_skew::cluster_time_from_refusal;
 use stratavore_model::command::{
     Assign, CordonHost, ENDED_KEPT, EventRetention, Kill, Selector, SetQuota, Trim,
 };
@@ -208,13 +208,13 @@ impl Steady {
             }
             self.report();
             self.pass(Duration::from_secs(1));
-            if second.is_multiple_of(Trimming::LOOK.as_secs()) {
+            if second.is_multiple_of(Trimming::CHECK_INTERVAL.as_secs()) {
                 self.trim()?;
             }
             // A node writes them down.
             self.lab.log.clear();
             drop(self.lab.changes.take());
-            self.lab.state.settle_digest();
+            self.lab.state.flush_digest();
         }
         Ok(())
     }
@@ -231,7 +231,7 @@ impl Steady {
         let after = self.passed.as_secs_f64() / HOUR as f64;
         let name = entry.command.name();
         let refused = |rejected| format!("{name} is refused after {after:.1} hours: {rejected}");
-        let told = told_by(&requests::refused(rejected.clone())).filter(|_| self.ahead_ms > 0);
+        let told = cluster_time_from_refusal(&requests::refused(rejected.clone())).filter(|_| self.ahead_ms > 0);
         let Some(cluster_ms) = told else { return Err(refused(rejected)) };
         let request_id = Some(self.lab.v7(at.since(Millis(cluster_ms))));
         self.lab.apply_entry(&Entry { request_id, ..entry }).reply.into_result().map_err(refused)
@@ -323,7 +323,7 @@ impl Steady {
             self.lab
                 .system(Command::Trim(trim))
                 .map_err(|rejected| format!("trim is refused: {rejected}"))?;
-            self.trimming.done(self.passed, self.lab.index);
+            self.trimming.record_trim(self.passed, self.lab.index);
             self.trimmed = (self.passed, self.lab.index);
         }
         Err(format!("{TRIMS_MAX} trims in a row leave something over its bounds"))
@@ -375,7 +375,7 @@ impl Steady {
             return Err(format!("{table:?} has {count} rows, and may have {most}"));
         }
         // Trimmed by the hour at the latest.
-        let oldest = state.oldest_dedup().map_or(0, |row| state.now().since(row.ordered_by()));
+        let oldest = state.oldest_dedup().map_or(0, |row| state.now().since(row.sort_time()));
         if oldest > WINDOW_MS + 2 * HOUR * 1000 {
             return Err(format!("a request of {} hours ago is remembered", oldest / HOUR / 1000));
         }

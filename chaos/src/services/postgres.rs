@@ -59,7 +59,7 @@ impl Postgres {
         let directory = tempfile::Builder::new().prefix("svx-pg-").tempdir_in("/tmp").expect("a directory");
         let installed = stratavore_servers::Postgres::find().expect("`deploy/packages.sh test` installs it");
         fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755)).expect("open the directory");
-        installed.give(directory.path()).expect("give the directory to postgres");
+        installed.chown_to_server_user(directory.path()).expect("give the directory to postgres");
         Self { directory, installed, port: Ports::free().grpc, process: None }
     }
 
@@ -106,7 +106,7 @@ impl Postgres {
     pub fn offer_tls(&mut self, authority: &Authority, certificate: &str) {
         for (from, to) in [(certificate, "data/server.crt"), ("server.key", "data/server.key")] {
             fs::copy(authority.path(from), self.path(to)).expect("copy a file for TLS");
-            self.installed.give(&self.path(to)).expect("give it to postgres");
+            self.installed.chown_to_server_user(&self.path(to)).expect("give it to postgres");
         }
         self.sql("ALTER SYSTEM SET ssl = on");
         self.stop();

@@ -40,8 +40,7 @@ impl Postgres {
     ///
     /// # Errors
     /// Fails when the file system reports an error.
-    // RENAME: chown_to_server_user
-    pub fn give(&self, path: &Path) -> io::Result<()> {
+    pub fn chown_to_server_user(&self, path: &Path) -> io::Result<()> {
         self.owner.map_or(Ok(()), |(uid, gid)| chown(path, Some(uid), Some(gid)))
     }
 

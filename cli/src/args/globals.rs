@@ -33,14 +33,14 @@ pub(crate) enum Format {
 #[command(next_help_heading = "Global options")]
 pub(crate) struct Globals {
     /// Talk to these nodes; certificates still come from the context.
-    #[arg(long, global = true, env = value::variable("STRATAVORE_CLUSTER"), value_name = "HOST:PORT", value_delimiter = ',')]
+    #[arg(long, global = true, env = value::env_unless_empty("STRATAVORE_CLUSTER"), value_name = "HOST:PORT", value_delimiter = ',')]
     #[arg(hide_env_values = true)]
     pub(crate) cluster: Vec<String>,
     /// A context by name, or a context file (when it holds a `/` or ends in .yaml or .yml).
-    #[arg(long, global = true, env = value::variable("STRATAVORE_CONTEXT"), value_name = "NAME|FILE", hide_env_values = true)]
+    #[arg(long, global = true, env = value::env_unless_empty("STRATAVORE_CONTEXT"), value_name = "NAME|FILE", hide_env_values = true)]
     pub(crate) context: Option<String>,
     /// Output format; `wide` is a table with every column uncut, `name` prints only the names.
-    #[arg(short = 'o', long, global = true, env = value::variable("STRATAVORE_OUTPUT"), value_enum, ignore_case = true, hide_env_values = true)]
+    #[arg(short = 'o', long, global = true, env = value::env_unless_empty("STRATAVORE_OUTPUT"), value_enum, ignore_case = true, hide_env_values = true)]
     pub(crate) output: Option<Format>,
     /// Give up after this long, with exit code 8.
     #[arg(long, global = true, value_name = "DURATION", value_parser = value::duration)]

@@ -113,8 +113,7 @@ pub(crate) fn agent() -> impl TypedValueParser<Value = Kind> {
 
 /// Returns `name` for clap's `env` attribute, or `None` if that variable is set but empty. Compose files and systemd units pass
 /// unset variables as empty strings, and clap would treat those as values.
-// RENAME: env_unless_empty
-pub(crate) fn variable(name: &'static str) -> Option<&'static str> {
+pub(crate) fn env_unless_empty(name: &'static str) -> Option<&'static str> {
     std::env::var_os(name).is_none_or(|value| !value.is_empty()).then_some(name)
 }
 

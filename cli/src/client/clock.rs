@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-pub(super) use stratavore_cli::clock_skew::told_by;
+pub(super) use stratavore_cli::clock_skew::cluster_time_from_refusal;
 use uuid::{NoContext, Timestamp, Uuid};
 
 use crate::view;
@@ -20,7 +20,7 @@ pub(super) fn warn_of_skew(cluster_ms: u64) {
     let ahead = local_ms.saturating_sub(i64::try_from(cluster_ms).unwrap_or(i64::MAX));
     let direction = if ahead < 0 { "behind" } else { "ahead of" };
     let difference = view::time::span(ahead.saturating_abs());
-    view::tell(&format!(
+    view::print_message(&format!(
         "note: this machine's clock is {difference} {direction} the cluster's time: set it, or if it is right, run `stratavore cluster \
          clock reset`"
     ));

@@ -205,15 +205,14 @@ impl Client {
     ///
     /// # Errors
     /// Returns how the attempt failed.
-    // RENAME: attempt_once
-    pub(crate) async fn once<T>(
+    pub(crate) async fn attempt_once<T>(
         &self,
         call: impl AsyncFn(Channel) -> Reply<T>,
-    ) -> std::result::Result<T, Once> {
+    ) -> std::result::Result<T, AttemptError> {
         let channel = self.channel().await?;
         match call(channel).await {
             Ok(response) => Ok(response.into_inner()),
-            Err(status) => Err(self.failed(status)),
+            Err(status) => Err(self.classify_error(status)),
         }
     }
 
@@ -223,25 +222,23 @@ impl Client {
     }
 
     /// Classifies the error status of a call or stream. Drops the connection if it is broken, or if another node should be tried.
-    // RENAME: classify_error
-    pub(crate) fn failed(&self, status: Status) -> Once {
+    pub(crate) fn classify_error(&self, status: Status) -> AttemptError {
         if is_reply(&status) {
             // Another node may be able to serve when this one cannot.
             if self.route.has_other_endpoints() && status.code() == tonic::Code::Unavailable {
-                self.forget();
+                self.disconnect();
             }
-            return Once::Refused(status);
+            return AttemptError::Refused(status);
         }
-        self.forget();
+        self.disconnect();
         match self.close_reason.borrow().refusal().filter(is_permanent) {
-            Some(refusal) => Once::Fatal(identity_rejected_failure(&refusal)),
-            None => Once::Broken(cause_of(&status)),
+            Some(refusal) => AttemptError::Fatal(identity_rejected_failure(&refusal)),
+            None => AttemptError::Broken(cause_of(&status)),
         }
     }
 
     /// Drops the connection; the next call dials again, beginning with the next endpoint.
-    // RENAME: disconnect
-    pub(crate) fn forget(&self) {
+    pub(crate) fn disconnect(&self) {
         if self.channel.borrow_mut().take().is_some() {
             self.first_endpoint.set(self.first_endpoint.get().wrapping_add(1));
         }
@@ -260,14 +257,14 @@ impl Client {
         let begin = Instant::now();
         loop {
             let left = retry.timeout().saturating_sub(begin.elapsed());
-            let attempt = match tokio::time::timeout(self.attempt_timeout(left), self.once(&call)).await {
+            let attempt = match tokio::time::timeout(self.attempt_timeout(left), self.attempt_once(&call)).await {
                 Ok(Ok(answer)) => return Ok(answer),
-                Ok(Err(Once::Fatal(failure))) => return Err(CallError::Failed(failure)),
-                Ok(Err(Once::Refused(status))) => Attempt::Refused(status),
-                Ok(Err(Once::Broken(why))) => Attempt::Broken(why),
-                Ok(Err(Once::Unreached(why))) => Attempt::Unreached(why),
+                Ok(Err(AttemptError::Fatal(failure))) => return Err(CallError::Failed(failure)),
+                Ok(Err(AttemptError::Refused(status))) => Attempt::Refused(status),
+                Ok(Err(AttemptError::Broken(why))) => Attempt::Broken(why),
+                Ok(Err(AttemptError::Unreached(why))) => Attempt::Unreached(why),
                 Err(_) => {
-                    self.forget();
+                    self.disconnect();
                     Attempt::TimedOut
                 }
             };
@@ -286,7 +283,7 @@ impl Client {
         if self.route.has_other_endpoints() { left.min(ATTEMPT_TIMEOUT) } else { left }
     }
 
-    async fn channel(&self) -> std::result::Result<Channel, Once> {
+    async fn channel(&self) -> std::result::Result<Channel, AttemptError> {
         if let Some(channel) = self.channel.borrow().as_ref() {
             return Ok(channel.clone());
         }
@@ -295,7 +292,7 @@ impl Client {
             Route::Agent(access) => {
                 let stream = route::to_agent(access).await;
                 let stream =
-                    stream.map_err(|error| Once::Unreached(format!("this host's agent: {error}")))?;
+                    stream.map_err(|error| AttemptError::Unreached(format!("this host's agent: {error}")))?;
                 return Box::pin(self.start_http2(stream)).await;
             }
         };
@@ -312,7 +309,7 @@ impl Client {
     async fn start_http2(
         &self,
         stream: impl tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin + 'static,
-    ) -> std::result::Result<Channel, Once> {
+    ) -> std::result::Result<Channel, AttemptError> {
         let mut stream = Some(TokioIo::new(stream));
         // The connector hands out the existing stream once. When that stream is lost, the client drops the channel and connects
         // again.
@@ -328,14 +325,14 @@ impl Client {
             .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
             .connect_with_connector(connector)
             .await
-            .map_err(|error| Once::Unreached(error.to_string()))?;
+            .map_err(|error| AttemptError::Unreached(error.to_string()))?;
         *self.channel.borrow_mut() = Some(channel.clone());
         Ok(channel)
     }
 
     fn debug(&self, text: &str) {
         if self.debug {
-            view::tell(&format!("debug: {}", crate::filter::one_line(text)));
+            view::print_message(&format!("debug: {}", crate::filter::one_line(text)));
         }
     }
 }
@@ -345,8 +342,7 @@ pub(crate) type Reply<T> = std::result::Result<Response<T>, Status>;
 
 /// How a single attempt failed.
 #[derive(Debug)]
-// RENAME: AttemptError
-pub(crate) enum Once {
+pub(crate) enum AttemptError {
     /// The node replied with an error.
     Refused(Status),
     /// No node could be reached; nothing was sent.
@@ -357,13 +353,13 @@ pub(crate) enum Once {
     Fatal(Failure),
 }
 
-fn classify_dial_error(error: DialError) -> Once {
+fn classify_dial_error(error: DialError) -> AttemptError {
     let refused = error.attempts.iter().find_map(|(endpoint, error)| {
         Refusal::find(error).filter(is_permanent).map(|refusal| untrusted_node_failure(endpoint, &refusal))
     });
     match refused {
-        Some(failure) => Once::Fatal(failure),
-        None => Once::Unreached(error.to_string()),
+        Some(failure) => AttemptError::Fatal(failure),
+        None => AttemptError::Unreached(error.to_string()),
     }
 }
 

@@ -136,7 +136,7 @@ impl Retry {
                 if !is_transient(&status) {
                     let refusal = Failure::from_status(&status, &self.operation);
                     // If an earlier attempt reached a node, it may have taken effect, so the request id must not be replaced.
-                    return match clock::told_by(&status).filter(|_| !self.reached) {
+                    return match clock::cluster_time_from_refusal(&status).filter(|_| !self.reached) {
                         Some(cluster_ms) => Decision::RetryWithNewId { cluster_ms, refusal },
                         None => Decision::Fail(refusal),
                     };

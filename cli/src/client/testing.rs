@@ -86,13 +86,12 @@ pub(crate) async fn node(pki: &Pki, key_status: KeyStatus, services: Routes) -> 
 
 /// A TCP proxy to a node, whose connections the test can cut.
 #[derive(Clone)]
-// RENAME: CuttableProxy
-pub(crate) struct Cuttable {
+pub(crate) struct CuttableProxy {
     pub(crate) endpoint: String,
     connections: Arc<Mutex<Vec<JoinHandle<()>>>>,
 }
 
-impl Cuttable {
+impl CuttableProxy {
     /// Binds the proxy's port. Forwarding starts in a separate step, because the node's services need the proxy before the node
     /// has an address.
     pub(crate) async fn new() -> (Self, TcpListener) {
@@ -102,8 +101,7 @@ impl Cuttable {
     }
 
     /// Forwards every connection that `listener` accepts to `node`.
-    // RENAME: forward_to
-    pub(crate) fn lead(&self, listener: TcpListener, node: SocketAddr) {
+    pub(crate) fn forward_to(&self, listener: TcpListener, node: SocketAddr) {
         let connections = Arc::clone(&self.connections);
         tokio::spawn(async move {
             while let Ok((mut client, _)) = listener.accept().await {

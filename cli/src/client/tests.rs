@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 use tonic_types::{ErrorDetails, StatusExt};
 
 use super::Client;
-use super::testing::{Cuttable, Pki, node};
+use super::testing::{CuttableProxy, Pki, node};
 use crate::errors::Exit;
 
 /// How the fake node handles one request to revoke a token. Each test lists one action for each request, in order.
@@ -25,7 +25,7 @@ enum NodeAction {
 }
 
 struct FakeTokenService {
-    proxy: Cuttable,
+    proxy: CuttableProxy,
     actions: Vec<NodeAction>,
     request_ids: Arc<Mutex<Vec<String>>>,
 }
@@ -73,17 +73,17 @@ impl TokenService for FakeTokenService {
 
 struct Fixture {
     pki: Pki,
-    proxy: Cuttable,
+    proxy: CuttableProxy,
     request_ids: Arc<Mutex<Vec<String>>>,
 }
 
 async fn fixture(key_status: KeyStatus, actions: Vec<NodeAction>) -> Fixture {
     let pki = Pki::new();
     let request_ids = Arc::default();
-    let (proxy, listener) = Cuttable::new().await;
+    let (proxy, listener) = CuttableProxy::new().await;
     let service = FakeTokenService { proxy: proxy.clone(), actions, request_ids: Arc::clone(&request_ids) };
     let address = node(&pki, key_status, Routes::new(TokenServiceServer::new(service))).await;
-    proxy.lead(listener, address);
+    proxy.forward_to(listener, address);
     Fixture { pki, proxy, request_ids }
 }
 

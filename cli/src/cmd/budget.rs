@@ -129,7 +129,7 @@ async fn set(app: &App, scope: String, args: SetArgs) -> Result<ListBudgetsRespo
         .iter()
         .any(|budget| budget.period == request.period && budget.unit == request.unit && budget.spent > amount)
     {
-        view::tell(
+        view::print_message(
             "more than that is spent already in this period; `stratavore budget reset` counts from zero",
         );
     }

@@ -102,7 +102,7 @@ pub(super) async fn cluster_resources(
     };
     view::host::print_shared(app.output(), &shared)?;
     if shared.is_empty() && app.output() == Output::Table {
-        view::tell("the cluster shares no resources; next: stratavore cluster resources NAME=N");
+        view::print_message("the cluster shares no resources; next: stratavore cluster resources NAME=N");
     }
     OK
 }

@@ -74,7 +74,7 @@ pub(crate) fn run(app: &App, args: ContextArgs) -> Result<ExitCode> {
         Some(ContextCommand::Use { name }) => {
             Contexts::edit(&file, |contexts| contexts.use_context(&name))
                 .map_err(|error| contexts_failure(&error))?;
-            view::tell(&format!("{name} is the current context"));
+            view::print_message(&format!("{name} is the current context"));
         }
         Some(ContextCommand::Ca) => {
             let ca = &app.target()?.context.ca;
@@ -88,7 +88,7 @@ pub(crate) fn run(app: &App, args: ContextArgs) -> Result<ExitCode> {
         Some(ContextCommand::Add { name, from, replace, keep_current }) => {
             let context = read_single(&from)?;
             add(&file, &name, context, replace, !keep_current)?;
-            view::tell(&format!("added context {name}"));
+            view::print_message(&format!("added context {name}"));
         }
     }
     OK
@@ -115,7 +115,7 @@ fn list(app: &App, file: &Path) -> Result<()> {
         table.row(vec![mark, name, cluster, item.user.as_str().into(), item.endpoints.join(",").into()]);
     }
     if items.is_empty() {
-        view::tell("no contexts yet; next: stratavore up, or stratavore login");
+        view::print_message("no contexts yet; next: stratavore up, or stratavore login");
     }
     view::list(app.output(), "ContextList", items, || table)
 }

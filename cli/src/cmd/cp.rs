@@ -50,14 +50,14 @@ pub(crate) async fn run(app: &App, args: CpArgs) -> Result<ExitCode> {
         (None, Some((name, path))) => {
             upload(
                 app,
-                &session::adopted(app, name).await?,
+                &session::get_or_adopt(app, name).await?,
                 args.from.as_ref(),
                 if path.is_empty() { "." } else { path },
             )
             .await?
         }
         (Some((name, path)), None) => {
-            download(app, &session::adopted(app, name).await?, path, args.to.clone().into()).await?
+            download(app, &session::get_or_adopt(app, name).await?, path, args.to.clone().into()).await?
         }
         _ => {
             return Err(Failure::usage("cannot tell which way the file goes")
@@ -66,7 +66,7 @@ pub(crate) async fn run(app: &App, args: CpArgs) -> Result<ExitCode> {
         }
     };
     let sentence = format!("copied {} to {}: {}", args.from, args.to, progress::bytes(bytes));
-    view::session::outcome(
+    view::session::print_outcome(
         app.output(),
         "Copied",
         &sentence,
@@ -152,6 +152,6 @@ fn progress_reporter(total: u64) -> impl FnMut(usize) {
     let (mut meter, mut done) = (Meter::default(), 0);
     move |more| {
         done += more as u64;
-        meter.line(Instant::now(), "copying", Unit::Bytes, done, total).inspect(|line| view::tell(line));
+        meter.line(Instant::now(), "copying", Unit::Bytes, done, total).inspect(|line| view::print_message(line));
     }
 }

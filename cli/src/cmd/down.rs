@@ -20,23 +20,23 @@ pub(crate) async fn run(app: &App, args: DownArgs) -> Result<ExitCode> {
         if args.purge {
             stop::purge(&app.globals, &layout)?;
         }
-        view::tell("there is no local cluster");
+        view::print_message("there is no local cluster");
         return OK;
     }
     let lock = layout.lock()?;
     match Record::load(&layout) {
         Ok(Some(mut record)) => {
             stop::stop_all(&app.globals, &layout, &mut record, 0).await?;
-            view::tell("the local cluster is down");
+            view::print_message("the local cluster is down");
         }
-        Ok(None) => view::tell("nothing of the local cluster runs"),
+        Ok(None) => view::print_message("nothing of the local cluster runs"),
         // An unreadable `processes.json` must not prevent the purge.
-        Err(failure) if args.purge => view::tell(failure.render().trim_end()),
+        Err(failure) if args.purge => view::print_message(failure.render().trim_end()),
         Err(failure) => return Err(failure),
     }
     if args.purge {
         stop::purge(&app.globals, &layout)?;
-        view::tell("its data and its context are removed");
+        view::print_message("its data and its context are removed");
     }
     drop(lock);
     OK

@@ -11,7 +11,7 @@ use super::{OK, explain, new};
 use crate::app::App;
 use crate::args::Output;
 use crate::errors::Result;
-use crate::view::json::{self, Object, known};
+use crate::view::json::{self, Object, non_empty};
 use crate::view::style::{CAUTION, GOOD};
 use crate::view::table::{Cell, Table, stdout_columns};
 use crate::{client, filter, program, read, session, view};
@@ -40,7 +40,7 @@ pub(super) async fn run(app: &App, all: &[LaunchArgs]) -> Result<ExitCode> {
         {
             let create = CreateProjectRequest {
                 name: args.project.clone(),
-                path: session::tree::source(from)?.to_string_lossy().into(),
+                path: session::tree::uploadable_directory(from)?.to_string_lossy().into(),
                 max_runners: args.count.max(new::DEFAULT_MAX_RUNNERS),
                 ..Default::default()
             };
@@ -55,7 +55,7 @@ pub(super) async fn run(app: &App, all: &[LaunchArgs]) -> Result<ExitCode> {
         Output::Json => json::print(&Object::new("LaunchPreview", as_json(&answer)))?,
         Output::Table => {
             view::print(&text(&answer))?;
-            view::tell("dry run: nothing was launched");
+            view::print_message("dry run: nothing was launched");
         }
     }
     OK
@@ -65,9 +65,9 @@ fn as_json(answer: &PreviewLaunchResponse) -> PreviewJson {
     let runners = answer.runners.iter().map(|runner| RunnerJson {
         name: runner.name.clone(),
         project: runner.project.clone(),
-        host: known(&runner.host),
-        summary: known(&runner.summary),
-        advice: known(&runner.advice),
+        host: non_empty(&runner.host),
+        summary: non_empty(&runner.summary),
+        advice: non_empty(&runner.advice),
     });
     PreviewJson { runners: runners.collect(), hosts: explain::verdicts(&answer.hosts) }
 }

@@ -12,7 +12,7 @@ use stratavore_proto::v1::{EventId, SubscribeEventsRequest, SubscribeEventsRespo
 use super::{OK, status};
 use crate::app::App;
 use crate::args::value::{self, EventPosition};
-use crate::client::{self, Once};
+use crate::client::{self, AttemptError};
 use crate::complete;
 use crate::errors::{Failure, Result};
 use crate::view;
@@ -49,7 +49,7 @@ pub(crate) async fn run(app: &App, args: EventsArgs) -> Result<ExitCode> {
     if let Some(name) = &args.project
         && crate::read::projects(app, "", true).await?.iter().all(|project| project.name != *name)
     {
-        view::tell(&format!("there is no project {name:?} at present; stratavore projects lists them"));
+        view::print_message(&format!("there is no project {name:?} at present; stratavore projects lists them"));
     }
     let mut opened = false;
     loop {
@@ -74,11 +74,11 @@ pub(crate) async fn run(app: &App, args: EventsArgs) -> Result<ExitCode> {
                 Err(status) => break status,
             }
         };
-        match app.client()?.failed(status) {
-            Once::Refused(status) if status.code() != tonic::Code::Unavailable => {
+        match app.client()?.classify_error(status) {
+            AttemptError::Refused(status) if status.code() != tonic::Code::Unavailable => {
                 return Err(Failure::from_status(&status, "subscribe to events"));
             }
-            Once::Fatal(failure) => return Err(failure),
+            AttemptError::Fatal(failure) => return Err(failure),
             _ => tokio::time::sleep(REOPEN_PAUSE).await,
         }
     }
@@ -108,7 +108,7 @@ async fn start_position(app: &App, args: &EventsArgs) -> Result<Option<EventId>>
 fn print(app: &App, answer: SubscribeEventsResponse) -> Result<Option<EventId>> {
     if let Some(gap) = answer.gap {
         let text = |id: Option<EventId>| view::event::id_text(&id.unwrap_or_default());
-        view::tell(&format!("gap: events from {} to {} were trimmed", text(gap.from), text(gap.to)));
+        view::print_message(&format!("gap: events from {} to {} were trimmed", text(gap.from), text(gap.to)));
     }
     for event in &answer.events {
         view::event::print(app.output(), event)?;

@@ -31,7 +31,7 @@ pub(crate) struct ExecArgs {
 }
 
 pub(crate) async fn run(app: &App, args: ExecArgs) -> Result<ExitCode> {
-    let session = session::adopted(app, &args.session).await?;
+    let session = session::get_or_adopt(app, &args.session).await?;
     let size = (std::io::stdin().is_terminal() && std::io::stdout().is_terminal())
         .then(|| raw::window_size().unwrap_or_default());
     let (sender, mut receiver) =

@@ -65,7 +65,7 @@ pub(crate) fn print_install_hint(runner: &stratavore_proto::v1::Runner) {
     let program =
         runner.spec.as_ref().and_then(|spec| spec.session.as_ref()).map_or("", |session| &session.program);
     if let Some(how) = stratavore_adapter::how_to_install(program) {
-        view::tell(&format!("it needs a host with {program}; to install that: {how}"));
+        view::print_message(&format!("it needs a host with {program}; to install that: {how}"));
     }
 }
 

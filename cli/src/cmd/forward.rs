@@ -53,7 +53,7 @@ pub(crate) async fn run(app: &App, args: ForwardArgs) -> Result<ExitCode> {
         .map_err(|error| cannot("listen on this machine")(error).next("name another port: LOCAL:PORT"))?;
     let address = listener.local_addr()?;
     let sentence = format!("http://{address} is port {port} of {}; Ctrl-C ends that", session.name);
-    view::session::outcome(
+    view::session::print_outcome(
         app.output(),
         "Forward",
         &sentence,

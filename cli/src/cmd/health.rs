@@ -78,7 +78,7 @@ pub(crate) async fn test(app: &App, args: TestArgs) -> Result<ExitCode> {
                 .cause(part.message.clone())
                 .next(format!("set {}.{section}.host on every node", part.name)));
         }
-        view::tell(&format!("{what}, so nothing was tested; --required makes that an error"));
+        view::print_message(&format!("{what}, so nothing was tested; --required makes that an error"));
     }
     match found.iter().find(|part| part.health() == Health::Bad) {
         None => Ok(ExitCode::SUCCESS),

@@ -118,11 +118,11 @@ impl<T: Default> Page<T> {
     pub(super) fn print_next_page_hint(&self) {
         for (flag, id) in [("--after", self.next), ("--before", self.previous)] {
             if let Some(id) = id {
-                view::tell(&format!("there is more: {flag} {}", view::event::id_text(&id)));
+                view::print_message(&format!("there is more: {flag} {}", view::event::id_text(&id)));
             }
         }
         if !self.note.is_empty() {
-            view::tell(&crate::filter::one_line(&self.note));
+            view::print_message(&crate::filter::one_line(&self.note));
         }
     }
 }
@@ -209,7 +209,7 @@ async fn replay(app: &App, queue: &str, filter: HistoryFilter) -> Result<ExitCod
         sent += u64::from(answer.sent);
         events.after = answer.next;
         if events.after.is_none() {
-            view::tell(&format!("messages sent to queue {queue}: {sent}"));
+            view::print_message(&format!("messages sent to queue {queue}: {sent}"));
             return OK;
         }
     }
@@ -238,7 +238,7 @@ async fn rebuild(app: &App, take_over: bool) -> Result<ExitCode> {
             client::history(channel).rebuild_history(RebuildHistoryRequest { take_over }).await
         })
         .await?;
-    view::tell("the leader fills the tables within seconds; stratavore health database says how it goes");
+    view::print_message("the leader fills the tables within seconds; stratavore health database says how it goes");
     OK
 }
 
@@ -251,7 +251,7 @@ async fn drop_backlog(app: &App, yes: bool) -> Result<ExitCode> {
         })
         .await?;
     let backlog_percent = answer.backlog_percent;
-    view::tell(&match answer.upto {
+    view::print_message(&match answer.upto {
         _ if !answer.wanted => {
             "no event waits for a database or a broker: the log forgets the oldest by itself".to_owned()
         }

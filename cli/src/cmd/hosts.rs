@@ -137,10 +137,10 @@ async fn list(app: &App, args: &HostsListArgs) -> Result<ExitCode> {
     let hosts = read::hosts(app, args.all, args.stale).await?.hosts;
     view::host::print(app.output(), &hosts, args.verbose)?;
     if hosts.is_empty() && app.output() == Output::Table {
-        view::tell("no hosts yet; next: stratavore token create --role host");
+        view::print_message("no hosts yet; next: stratavore token create --role host");
     }
     if hosts.iter().any(|host| host.forgotten) && app.output() == Output::Table {
-        view::tell(
+        view::print_message(
             "a forgotten host joined after the state that was restored, and its runners keep running; next: stratavore token \
              create --role host, then stratavore-agent join --again there, or stratavore hosts declare-dead HOST if it is gone",
         );
@@ -203,7 +203,7 @@ async fn drain(app: &App, args: &HostArg) -> Result<Option<Host>> {
         })
         .await?;
     if app.output() == Output::Table {
-        view::tell(
+        view::print_message(
             "runners with --on-disconnect keep stay until they end; next: stratavore runners, and hosts uncordon takes it back",
         );
     }

@@ -99,7 +99,7 @@ pub(crate) async fn run(app: &App, args: KillArgs) -> Result<ExitCode> {
         answer => answer?,
     };
     if args.force && answer.runners.iter().any(was_lost) {
-        view::tell("a lost runner's record is closed; its process dies when its host returns");
+        view::print_message("a lost runner's record is closed; its process dies when its host returns");
     }
     let mut stopping = StoppingRunners::new(answer.runners);
     if !stopping.all_ended() {
@@ -136,7 +136,7 @@ async fn request_kill(
 /// Kills the pending runners (those that have no host yet) when there are too many runners for one request. It lists them a page at a
 /// time, and sends one request for each project on the page.
 async fn kill_pending(app: &App, targets: &Targets) -> Result<()> {
-    view::tell("too many for one request: the runners that wait are killed first, in parts");
+    view::print_message("too many for one request: the runners that wait are killed first, in parts");
     let project = if let Targets::Project(project) = targets { project.clone() } else { String::new() };
     let filter = RunnerFilter { project, states: vec![RunnerState::Pending.into()], ..Default::default() };
     let (mut token, mut killed) = (String::new(), 0);
@@ -162,7 +162,7 @@ async fn kill_pending(app: &App, targets: &Targets) -> Result<()> {
         if !reread_page {
             token = page.next_page_token;
             if token.is_empty() {
-                view::tell(&format!("{killed} waiting runners are killed"));
+                view::print_message(&format!("{killed} waiting runners are killed"));
                 return Ok(());
             }
         }

@@ -142,7 +142,7 @@ impl LaunchArgs {
     /// the directory's name.
     pub(super) fn fill_project_name(&mut self) -> Result<()> {
         if let Some(from) = self.session.from.as_deref().filter(|_| self.project.is_empty()) {
-            let tree = crate::session::tree::source(from)?;
+            let tree = crate::session::tree::uploadable_directory(from)?;
             let name = tuning::read(&tree)?.name.replace('/', "-");
             self.project = new::name_of(if name.is_empty() { &tree } else { name.as_ref() })?;
         }
@@ -202,7 +202,7 @@ pub(super) async fn request(app: &App, args: &LaunchArgs) -> Result<LaunchRunner
     let mut spec = spec(args, window.unwrap_or_default())?;
     spec.god = god_reason(app)?;
     if let Some(from) = &args.session.from {
-        spec.file = match tuning::read(&crate::session::tree::source(from)?) {
+        spec.file = match tuning::read(&crate::session::tree::uploadable_directory(from)?) {
             Err(_) if !spec.god.is_empty() => None,
             file => Some(tuning::to_proto(file?)),
         };
@@ -285,7 +285,7 @@ pub(crate) async fn finish(app: &App, answer: LaunchRunnersResponse, attached: b
     }
     if attached && let [runner] = answer.runners.as_slice() {
         if !queued.is_empty() {
-            view::tell(&format!("{} waits: {queued}; why: stratavore explain {}", runner.name, runner.name));
+            view::print_message(&format!("{} waits: {queued}; why: stratavore explain {}", runner.name, runner.name));
         }
         let attach = Box::pin(attach::to_launched(app, runner, !queued.is_empty()));
         return attach.await.inspect(|_| tuning::repeat_warnings());
@@ -295,7 +295,7 @@ pub(crate) async fn finish(app: &App, answer: LaunchRunnersResponse, attached: b
         let waiting =
             answer.runners.iter().find(|runner| !runner.reason.is_empty()).or_else(|| answer.runners.first());
         let first = waiting.map_or("", |runner| runner.name.as_str());
-        view::tell(&format!("queued: {queued}; why: stratavore explain {first}"));
+        view::print_message(&format!("queued: {queued}; why: stratavore explain {first}"));
     }
     OK
 }

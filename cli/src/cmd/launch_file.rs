@@ -75,7 +75,7 @@ pub(super) async fn run(app: &App, typed: &LaunchArgs, path: &Path) -> Result<Ex
             ..args
         };
         let answer = launch::commit(app, &args).await.inspect_err(|_| {
-            view::tell(&format!("entry {number} has failed, and those before it are launched; repeat with --request-id {id} to launch only the rest"));
+            view::print_message(&format!("entry {number} has failed, and those before it are launched; repeat with --request-id {id} to launch only the rest"));
         });
         launched.extend(answer?.runners);
     }

@@ -14,7 +14,7 @@ use super::next_start::{self, NextStart};
 use super::{OK, describe};
 use crate::app::App;
 use crate::args::value;
-use crate::client::{self, Once};
+use crate::client::{self, AttemptError};
 use crate::complete;
 use crate::errors::{Exit, Failure, Result};
 use crate::filter::LogFilter;
@@ -96,7 +96,7 @@ async fn advance_to_next_start(app: &App, name: &str, epoch: &mut Option<Epoch>)
     if view::runner::is_ended(&runner) {
         return Ok(false);
     }
-    match next_start::after(app, &runner.id, *epoch).await? {
+    match next_start::wait_for_start_after(app, &runner.id, *epoch).await? {
         NextStart::Over(_) => Ok(false),
         NextStart::Started(next) => {
             *epoch = next.epoch;
@@ -138,12 +138,12 @@ async fn print_start(
         let mut stream = open(app, runner, args, epoch, &position).await?;
         match copy(&mut stream, &mut position, printer).await? {
             None => return Ok(()),
-            Some(status) => match app.client()?.failed(status) {
-                Once::Refused(status) if status.code() != tonic::Code::Unavailable => {
+            Some(status) => match app.client()?.classify_error(status) {
+                AttemptError::Refused(status) if status.code() != tonic::Code::Unavailable => {
                     printer.finish()?;
                     return Err(Failure::from_status(&status, &format!("read the log of {runner}")));
                 }
-                Once::Fatal(failure) => return Err(failure),
+                AttemptError::Fatal(failure) => return Err(failure),
                 _ => tokio::time::sleep(REOPEN_PAUSE).await,
             },
         }
@@ -198,7 +198,7 @@ async fn copy(
         match stream.message().await {
             Ok(Some(chunk)) => {
                 if chunk.dropped_bytes > 0 && position.next.is_none_or(|next| chunk.offset > next) {
-                    view::tell(&format!(
+                    view::print_message(&format!(
                         "{} bytes are no longer (or were never) in the log",
                         chunk.dropped_bytes
                     ));

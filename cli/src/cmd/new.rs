@@ -58,17 +58,17 @@ pub(crate) async fn run(app: &App, args: NewArgs) -> Result<ExitCode> {
     view::project::print(app.output(), &[project], false)?;
     if app.output() == Output::Table {
         if !exists_locally {
-            view::tell(&format!(
+            view::print_message(&format!(
                 "this machine has no such directory; if the hosts lack it too: stratavore projects set {name} --path DIR"
             ));
         }
-        let next = usage::reached_by(&name);
+        let next = usage::start_command_for(&name);
         if next.contains(" launch ") {
-            view::tell(&format!(
+            view::print_message(&format!(
                 "warning: {name} is also the name of a command, so this project needs the word launch"
             ));
         }
-        view::tell(&format!("next: {next}"));
+        view::print_message(&format!("next: {next}"));
     }
     OK
 }
@@ -117,7 +117,7 @@ pub(crate) async fn ensure(
     let agent = agent.filter(|kind| matches!(kind, Kind::Claude | Kind::Codex));
     match create(app, &NewArgs { name: name.into(), path, max_runners, agent, ..NewArgs::default() }).await {
         Err(failure) if failure.reason() == "project_exists" => Ok(()),
-        made => made.map(|_| view::tell(&format!("made project {name}"))),
+        made => made.map(|_| view::print_message(&format!("made project {name}"))),
     }
 }
 

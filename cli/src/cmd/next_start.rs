@@ -36,8 +36,7 @@ pub(crate) fn has_session(runner: &Runner) -> bool {
 }
 
 /// Whether the runner is waiting to be restarted.
-// RENAME: is_waiting_for_restart
-pub(crate) fn waits(runner: &Runner) -> bool {
+pub(crate) fn is_waiting_for_restart(runner: &Runner) -> bool {
     runner.state() == RunnerState::Pending && runner.restarts > 0
 }
 
@@ -46,8 +45,7 @@ pub(crate) fn waits(runner: &Runner) -> bool {
 ///
 /// # Errors
 /// Fails when no node replies any more, or when the runner's record has been removed.
-// RENAME: wait_for_start_after
-pub(crate) async fn after(app: &App, id: &str, shown: Option<Epoch>) -> Result<NextStart> {
+pub(crate) async fn wait_for_start_after(app: &App, id: &str, shown: Option<Epoch>) -> Result<NextStart> {
     let filter = RunnerFilter { runners: vec![id.to_owned()], include_ended: true, ..Default::default() };
     let mut changes = Changes::new(app, filter);
     let mut announced_restart = None;
@@ -88,7 +86,7 @@ fn print_wait_message(runner: &Runner) {
         (0, reason) => format!("{name} is to be started again and waits: {reason}"),
         _ => format!("{name} {}; Ctrl-C stops waiting", view::runner::next_start(runner)),
     };
-    view::tell(&filter::one_line(&text));
+    view::print_message(&filter::one_line(&text));
 }
 
 #[cfg(test)]

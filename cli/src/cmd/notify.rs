@@ -150,7 +150,7 @@ pub(crate) async fn run(app: &App, args: NotifyArgs) -> Result<ExitCode> {
                 client::notify(channel).remove_channel(RemoveChannelRequest { request_id, name, owner }).await
             };
             app.client()?.mutate("remove the channel", None, call).await?;
-            view::tell(&format!("channel {name} is removed"));
+            view::print_message(&format!("channel {name} is removed"));
         }
         Action::Test { name, message, priority } => {
             let request = TestChannelRequest {
@@ -165,7 +165,7 @@ pub(crate) async fn run(app: &App, args: NotifyArgs) -> Result<ExitCode> {
                     .cause(failure)
                     .next("try again later, or give the right address and key with `stratavore notify add --replace`"));
             }
-            view::tell(&format!("channel {} took the message", request.name));
+            view::print_message(&format!("channel {} took the message", request.name));
         }
     }
     OK
@@ -219,14 +219,14 @@ async fn add(app: &App, args: AddArgs) -> Result<()> {
     let added = Box::pin(client.mutate("add the channel", None, call)).await?;
     let generated_secret = makes_secret.then_some(request.token.as_str());
     view::channel::print(app.output(), added.channel.as_slice(), false, generated_secret)?;
-    added.notes.iter().for_each(|note| view::tell(&format!("note: {note}")));
+    added.notes.iter().for_each(|note| view::print_message(&format!("note: {note}")));
     if let Some(channel) = added.channel {
         if channel.text == "full" {
-            view::tell(
+            view::print_message(
                 "note: what agents ask and say goes to this service; `--text names` keeps it on the farm",
             );
         }
-        view::tell(&format!("next: stratavore notify test {}", channel.name));
+        view::print_message(&format!("next: stratavore notify test {}", channel.name));
     }
     Ok(())
 }

@@ -118,7 +118,7 @@ pub(crate) async fn run(app: &App, args: ProjectsArgs) -> Result<ExitCode> {
     }
     view::project::print(app.output(), &projects, args.verbose)?;
     if has_none && app.output() == crate::args::Output::Table {
-        view::tell("no projects yet; next: stratavore new NAME");
+        view::print_message("no projects yet; next: stratavore new NAME");
     }
     OK
 }
@@ -167,6 +167,6 @@ async fn remove(app: &App, project: &str, request_id: Option<Uuid>) -> Result<Ex
             .await
     };
     app.client()?.mutate(&format!("remove project {project}"), request_id, call).await?;
-    view::tell(&format!("project {project} is removed"));
+    view::print_message(&format!("project {project} is removed"));
     OK
 }

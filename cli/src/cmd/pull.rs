@@ -13,7 +13,7 @@ use stratavore_proto::v1::Session;
 use super::OK;
 use crate::app::App;
 use crate::errors::Result;
-use crate::session::tree::{self, Scratch};
+use crate::session::tree::{self, TempVault};
 use crate::session::{self, cannot, content, variable};
 use crate::{complete, filter, view};
 
@@ -41,23 +41,22 @@ impl PullArgs {
 
 pub(crate) async fn run(app: &App, args: PullArgs) -> Result<ExitCode> {
     let here = std::env::current_dir().map_err(cannot("tell the present directory"))?;
-    let (summary_text, fields) = Box::pin(bring(app, &here, args)).await?;
-    view::session::outcome(app.output(), "Pulled", &summary_text, fields)?;
+    let (summary_text, fields) = Box::pin(pull_session(app, &here, args)).await?;
+    view::session::print_outcome(app.output(), "Pulled", &summary_text, fields)?;
     OK
 }
 
 /// Pulls into the repository that contains the directory `here`, or into a new directory. Returns a description of the result, as
 /// a sentence and as JSON fields.
-// RENAME: pull_session
-pub(super) async fn bring(app: &App, here: &Path, args: PullArgs) -> Result<(String, serde_json::Value)> {
+pub(super) async fn pull_session(app: &App, here: &Path, args: PullArgs) -> Result<(String, serde_json::Value)> {
     let session = session::get(app, &args.session).await?;
     let mut content = content::read_fresh(app, &session, args.conversation).await?;
     let (mut summary_text, mut fields) = (
         Vec::new(),
         json!({"session": session.id, "branch": null, "commit": null, "directory": null, "resume": null}),
     );
-    if !(args.conversation && content.marks.is_empty()) {
-        let checkpoint = content.mark(&session, None)?.checkpoint.clone();
+    if !(args.conversation && content.checkpoints.is_empty()) {
+        let checkpoint = content.checkpoint_of_turn(&session, None)?.checkpoint.clone();
         let changed = format!(
             "{} changed file{}",
             checkpoint.files_changed,
@@ -99,25 +98,25 @@ pub(crate) async fn as_branch(
     repository: &Path,
     branch: Option<String>,
 ) -> Result<Option<Pulled>> {
-    let (scratch, repository) = (Scratch::new()?, repository.to_owned());
+    let (scratch, repository) = (TempVault::new()?, repository.to_owned());
     // Reuse the objects that the local repository already has. If that fails, they are all downloaded instead.
     scratch.vault.borrow_from(&repository).ok();
     scratch.fetch(app, session, &checkpoint).await?;
-    tree::tell_left_out(&checkpoint);
+    tree::warn_about_omitted_files(&checkpoint);
     let branch = branch.unwrap_or_else(|| format!("stratavore/{}", session.name));
     let message = format!(
         "Uncommitted work of session {}\n\n{}",
         session.name,
         filter::one_line(&session::summary(session).title)
     );
-    let pulled = scratch.work("make the branch", move |vault, progress| {
+    let pulled = scratch.run_blocking("make the branch", move |vault, progress| {
         match vault.pull(&checkpoint, &repository, &branch, message.trim(), progress) {
             Err(Error::NoRepository { .. }) => Ok(None),
             pulled => pulled.map(Some),
         }
     });
     let pulled = pulled.await?;
-    pulled.iter().flat_map(|pulled| &pulled.notes).for_each(|note| view::tell(&filter::one_line(note)));
+    pulled.iter().flat_map(|pulled| &pulled.notes).for_each(|note| view::print_message(&filter::one_line(note)));
     Ok(pulled)
 }
 

@@ -147,7 +147,7 @@ async fn set_tokens(app: &App, operation: &str, id: Option<Uuid>, scope: String,
         answer => answer?.budgets,
     };
     if budgets.iter().any(|it| it.period == "daily" && it.unit == "tokens" && it.action == "warn") {
-        view::tell(&format!(
+        view::print_message(&format!(
             "this budget only warns; to make it hold: stratavore budget set --scope {scope} daily {amount} --action park"
         ));
     }

@@ -31,14 +31,13 @@ pub(crate) struct MoveArgs {
 
 /// Moves the session, and returns when its program runs on the new host.
 pub(crate) async fn run(app: &App, args: MoveArgs) -> Result<ExitCode> {
-    let moved = Box::pin(to(app, &args.session, &args.to, args.now, &view::tell)).await?;
+    let moved = Box::pin(move_session(app, &args.session, &args.to, args.now, &view::print_message)).await?;
     view::session::print(app.output(), &[moved])?;
     OK
 }
 
 /// Moves a session to the host `target`. Calls `notify` with a message whenever it has to wait for long.
-// RENAME: move_session
-pub(super) async fn to(
+pub(super) async fn move_session(
     app: &App,
     session: &str,
     target: &str,
@@ -85,7 +84,7 @@ pub(super) async fn to(
     let moved =
         Box::pin(poll_until(app, &session, &format!("its start on {target}"), notify, has_arrived)).await?;
     if host.is_none_or(|host| host.name != moved.host) || (!moved.live && moved.state == "failed") {
-        let cause = format!("it is {} on {}: {}", moved.state, moved.host, view::session::last(&moved));
+        let cause = format!("it is {} on {}: {}", moved.state, moved.host, view::session::status_line(&moved));
         return Err(Failure::new(Exit::Generic, format!("cannot {operation}"))
             .cause(cause)
             .next(format!("stratavore logs {}", moved.runner)));

@@ -33,7 +33,7 @@ pub(crate) async fn if_due(app: &App) {
             Ok(()) => format!("the {what} of context {} was renewed", target.name),
             Err(why) => format!("the {what} of context {} was not renewed: {why}", target.name),
         };
-        view::tell(&format!("debug: {}", crate::filter::one_line(&text)));
+        view::print_message(&format!("debug: {}", crate::filter::one_line(&text)));
     }
 }
 

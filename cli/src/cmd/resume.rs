@@ -84,14 +84,14 @@ pub(crate) async fn run(app: &App, args: ResumeArgs) -> Result<ExitCode> {
 
 /// Resumes a session. If it is already running, an interactive user is attached to it; other callers get the cluster's error.
 pub(crate) async fn resume(app: &App, name: &str, options: &ResumeOptions) -> Result<ExitCode> {
-    let session = session::adopted(app, name).await?;
+    let session = session::get_or_adopt(app, name).await?;
     let session_spec = SessionSpec { origin: None, ..session::spec(&session) };
     match Box::pin(start(app, &session, session_spec, options)).await {
         Err(failure)
             if failure.reason() == "session_owned" && attaches(app, options) && options.message.is_none() =>
         {
             let live = session::get(app, &session.id).await?;
-            view::tell(&format!("{} is live already", live.name));
+            view::print_message(&format!("{} is live already", live.name));
             Box::pin(attach::to(app, &live.name)).await
         }
         other => other,
@@ -102,7 +102,7 @@ pub(crate) async fn fork(app: &App, args: ForkArgs) -> Result<ExitCode> {
     let session = session::get(app, &args.session).await?;
     let content = content::read_fresh(app, &session, false).await?;
     if args.at.is_some() || content.end.offset == 0 {
-        content.mark(&session, args.at)?;
+        content.checkpoint_of_turn(&session, args.at)?;
     }
     fork_at(app, &session, content.end, args.at, &args.options).await
 }
@@ -131,7 +131,7 @@ fn attaches(app: &App, options: &ResumeOptions) -> bool {
 
 /// Resumes a session as a chat without a terminal, and does not print the new runner.
 pub(super) async fn as_chat(app: &App, name: &str, message: Option<&str>, no_queue: bool) -> Result<()> {
-    let session = session::adopted(app, name).await?;
+    let session = session::get_or_adopt(app, name).await?;
     let options =
         ResumeOptions { message: message.map(String::from), chat: true, detach: true, ..Default::default() };
     let session_spec = SessionSpec { origin: None, ..session::spec(&session) };

@@ -146,7 +146,7 @@ async fn show(app: &App, args: RunnersListArgs) -> Result<ExitCode> {
     view::runner::print(app.output(), &runners, args.verbose)?;
     if runners.is_empty() && app.output() == Output::Table {
         let ended = if args.all || !args.state.is_empty() { "" } else { "ended ones are shown with --all, " };
-        view::tell(&format!("no such runners; {ended}new ones start with stratavore PROJECT"));
+        view::print_message(&format!("no such runners; {ended}new ones start with stratavore PROJECT"));
     }
     OK
 }
@@ -177,7 +177,7 @@ pub(crate) async fn live_of(app: &App, project: &str) -> Result<Vec<Runner>> {
 async fn list(app: &App, filter: RunnerFilter, stale: bool) -> Result<Vec<Runner>> {
     let (runners, index) = read::runners(app, &filter, stale).await?;
     if stale {
-        view::tell(&format!("stale: a node's own state at index {index}"));
+        view::print_message(&format!("stale: a node's own state at index {index}"));
     }
     Ok(runners)
 }

@@ -76,10 +76,10 @@ pub(crate) async fn run(app: &App, args: SalvageArgs) -> Result<ExitCode> {
         Action::Export { item, dir } => {
             let (session, end) = find(app, &item).await?;
             let checkpoint =
-                content::until(app, &session, end).await?.mark(&session, None)?.checkpoint.clone();
+                content::read_until(app, &session, end).await?.checkpoint_of_turn(&session, None)?.checkpoint.clone();
             tree::restore(app, &session, checkpoint, &dir).await?;
             let fields = serde_json::json!({"session": session.id, "directory": dir.to_string_lossy()});
-            view::session::outcome(
+            view::session::print_outcome(
                 app.output(),
                 "SessionExport",
                 &format!("{} has the files of {item}", dir.display()),
@@ -130,12 +130,12 @@ async fn items(app: &App, session: &Session, always_read_records: bool) -> Resul
         all.push(item(String::new(), "resting", None, None, summary.last_sentence.clone()));
     }
     if summary.apart || always_read_records {
-        for mut late in content::late(app, session).await? {
+        for mut late in content::read_late(app, session).await? {
             let suffix = format!("@late-{}", view::event::epoch_text(&names::epoch(late.end.epoch)));
-            let last = late.said.pop().map(|said| said.text).unwrap_or_default();
-            all.push(item(suffix, "late", Some(late.end), late.marks.last().map(|(_, mark)| mark), last));
+            let last = late.messages.pop().map(|said| said.text).unwrap_or_default();
+            all.push(item(suffix, "late", Some(late.end), late.checkpoints.last().map(|(_, mark)| mark), last));
         }
-        let marks = content::read(app, session, false).await?.marks;
+        let marks = content::read(app, session, false).await?.checkpoints;
         for (n, (end, mark)) in (1..).zip(marks.iter().filter(|(_, mark)| mark.why == Why::BeforeRewind)) {
             all.push(item(
                 format!("@rewind-{n}"),

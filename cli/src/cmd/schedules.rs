@@ -70,7 +70,7 @@ pub(crate) async fn run(app: &App, args: SchedulesArgs) -> Result<ExitCode> {
                 .await
         };
         app.client()?.mutate(&format!("remove schedule {schedule}"), request_id, call).await?;
-        view::tell(&format!("schedule {schedule} is removed"));
+        view::print_message(&format!("schedule {schedule} is removed"));
         return OK;
     }
     let request = ListSchedulesRequest { project: args.project.unwrap_or_default() };

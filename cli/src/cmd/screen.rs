@@ -13,7 +13,7 @@ use crate::client;
 use crate::errors::Result;
 use crate::filter;
 use crate::view;
-use crate::view::json::{self, Object, known};
+use crate::view::json::{self, Object, non_empty};
 
 #[derive(Debug, Serialize)]
 struct ScreenJson {
@@ -63,7 +63,7 @@ fn to_json(screen: GetScreenResponse) -> ScreenJson {
         cursor_col: screen.cursor_col,
         cursor_hidden: screen.cursor_hidden,
         alternate: screen.alternate,
-        title: known(&screen.title),
+        title: non_empty(&screen.title),
     }
 }
 

@@ -14,7 +14,7 @@ use crate::app::App;
 use crate::errors::{Failure, Result};
 use crate::session::cannot;
 use crate::term::input::Input;
-use crate::view::json::known;
+use crate::view::json::non_empty;
 use crate::view::table::Table;
 use crate::view::time;
 use crate::{client, complete, view};
@@ -78,12 +78,12 @@ pub(crate) async fn run(app: &App, args: SecretsArgs) -> Result<ExitCode> {
         client::secrets(channel).list_secrets(ListSecretsRequest { project: project.clone() }).await
     };
     let secrets = client.read("list the secrets", call).await?.secrets;
-    let item = |secret: &Secret| json!({"name": secret.name, "project": known(&secret.project), "set_at": time::rfc3339(secret.set_at_unix_ms)});
+    let item = |secret: &Secret| json!({"name": secret.name, "project": non_empty(&secret.project), "set_at": time::rfc3339(secret.set_at_unix_ms)});
     view::list(app.output(), "SecretList", secrets.iter().map(item).collect(), || {
         let mut table = Table::new(&["NAME", "FOR", "AGE"]);
         for secret in &secrets {
             let holder =
-                known(&secret.project).map_or_else(|| "you".into(), |project| format!("project {project}"));
+                non_empty(&secret.project).map_or_else(|| "you".into(), |project| format!("project {project}"));
             table.row(vec![
                 secret.name.as_str().into(),
                 holder.into(),
@@ -139,7 +139,7 @@ pub(super) async fn read_value(name: &str) -> Result<String> {
 
 /// Decodes a value, and strips the byte order mark, surrounding white space and CRLF line ends that editors and shells add.
 fn decode_value(bytes: &[u8]) -> Option<String> {
-    known(&stratavore_settings::file::decode(bytes).ok()?.trim().replace("\r\n", "\n"))
+    non_empty(&stratavore_settings::file::decode(bytes).ok()?.trim().replace("\r\n", "\n"))
 }
 
 #[cfg(test)]

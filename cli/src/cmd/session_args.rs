@@ -50,7 +50,7 @@ pub(crate) struct SessionArgs {
 /// the adapter.
 pub(crate) async fn prepare_session(app: &App, launch: &LaunchArgs, spec: &mut RunnerSpec) -> Result<Kind> {
     let (project, count, args) = (launch.project.as_str(), launch.count, &launch.session);
-    let from = args.from.as_deref().map(tree::source).transpose()?;
+    let from = args.from.as_deref().map(tree::uploadable_directory).transpose()?;
     let has_tree = from.is_some() || matches!(args.workspace, Some(Workspace::Worktree | Workspace::Scratch));
     let is_requested = has_tree || args.chat || args.agent.is_some_and(|kind| kind != Kind::Command);
     if !is_requested
@@ -77,13 +77,13 @@ pub(crate) async fn prepare_session(app: &App, launch: &LaunchArgs, spec: &mut R
     };
     let home = match uploaded_settings {
         Err(failure) if !is_requested && matches!(failure.reason(), "not_finalized" | "unknown_method") => {
-            view::tell(
+            view::print_message(
                 "this cluster's version has no sessions, so it runs as a plain command; next: stratavore cluster finalize",
             );
             return Ok(Kind::Command);
         }
         Err(failure) if failure.reason() == "store_full" => {
-            view::tell("the store is full, so your own settings stay here; next: stratavore doctor");
+            view::print_message("the store is full, so your own settings stay here; next: stratavore doctor");
             String::new()
         }
         home => home?,

@@ -148,13 +148,13 @@ async fn choose_resting_session(app: &App, project: &str) -> Result<Option<Strin
             "{}  {} ago  {}",
             session.name,
             view::time::age(session.active_at_unix_ms),
-            view::session::last(session)
+            view::session::status_line(session)
         )
     };
     let chosen = match sessions.as_slice() {
         [] => None,
         [only] => {
-            view::tell(&format!("resuming {}; --new starts another", only.name));
+            view::print_message(&format!("resuming {}; --new starts another", only.name));
             Some(only)
         }
         several => pick("Resume", several, line)?,
@@ -170,7 +170,7 @@ fn runner_line(runner: &v1::Runner) -> String {
 /// Asks the user to choose an item. Returns `None` if the user wants a new launch instead.
 fn pick<'a, T>(verb: &str, several: &'a [T], line: impl Fn(&T) -> String) -> Result<Option<&'a T>> {
     for (number, one) in (1..).zip(several) {
-        view::tell(&crate::filter::one_line(&format!("{number:>3}  {}", line(one))));
+        view::print_message(&crate::filter::one_line(&format!("{number:>3}  {}", line(one))));
     }
     let answer = ask(&format!("{verb} which one? [1-{}, n = launch another] ", several.len()))?;
     if answer == "n" {

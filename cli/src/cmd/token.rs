@@ -123,7 +123,7 @@ async fn print_created(app: &App, spec: TokenSpec) -> Result<ExitCode> {
             Some(roles) => format!("the role {} in every project", roles.global),
             None => "all rights, as always in this cluster".into(),
         };
-        view::tell(&format!("this token gives {rights}; --as and --project choose otherwise"));
+        view::print_message(&format!("this token gives {rights}; --as and --project choose otherwise"));
     }
     if app.output() == Output::Json {
         json::print(&List::new("TokenList", vec![TokenJson::from(&info).with_secret(&text, &line)]))?;
@@ -131,7 +131,7 @@ async fn print_created(app: &App, spec: TokenSpec) -> Result<ExitCode> {
     }
     view::print(&format!("{}\n{line}\n", text.as_str()))?;
     let until = view::time::rfc3339(info.expires_at_unix_ms).unwrap_or_default();
-    view::tell(&format!("valid once, until {until}; shown only now. The second line joins with it."));
+    view::print_message(&format!("valid once, until {until}; shown only now. The second line joins with it."));
     OK
 }
 
@@ -143,7 +143,7 @@ async fn print_for_api(app: &App, spec: TokenSpec) -> Result<ExitCode> {
     }
     view::print(&format!("{token}\n"))?;
     let until = view::time::rfc3339(info.expires_at_unix_ms).unwrap_or_default();
-    view::tell(&format!(
+    view::print_message(&format!(
         "token {} is valid until {until}, and shown only now. Send it as `Authorization: Bearer TOKEN`.",
         info.id
     ));

@@ -46,14 +46,14 @@ pub(crate) async fn run(app: &App, args: TokensArgs) -> Result<ExitCode> {
         view::spending::bill(app.output(), &request.by, &bill.lines)?;
     }
     if args.since.into_iter().chain(args.until).any(|time| time % DAY_MS != 0) {
-        view::tell("the bill is kept by days of UTC: each day that the span touches counts whole");
+        view::print_message("the bill is kept by days of UTC: each day that the span touches counts whole");
     }
     if bill.incomplete {
-        view::tell("the oldest days are kept only as sums by project and model, which --since leaves out");
+        view::print_message("the oldest days are kept only as sums by project and model, which --since leaves out");
     }
     if !bill.unpriced_models.is_empty() {
         let models = &bill.unpriced_models;
-        view::tell(&format!(
+        view::print_message(&format!(
             "counted in tokens only, for lack of a price: {models:?}; `stratavore prices set FILE` prices later requests"
         ));
     }

@@ -109,7 +109,7 @@ pub(super) fn to_proto(file: ProjectFile) -> v1::ProjectFile {
 pub(super) fn print_notes(notes: &[String]) {
     let mut printed = PRINTED_NOTES.lock().unwrap_or_else(PoisonError::into_inner);
     for note in notes.iter().filter(|note| printed.insert((*note).clone())) {
-        view::tell(&filter::one_line(note));
+        view::print_message(&filter::one_line(note));
     }
 }
 
@@ -117,6 +117,6 @@ pub(super) fn print_notes(notes: &[String]) {
 pub(super) fn repeat_warnings() {
     let printed = PRINTED_NOTES.lock().unwrap_or_else(PoisonError::into_inner);
     for warning in printed.iter().filter(|note| note.starts_with("warning:")) {
-        view::tell(&filter::one_line(warning));
+        view::print_message(&filter::one_line(warning));
     }
 }

@@ -50,12 +50,12 @@ pub(crate) async fn run(app: &App, args: UpArgs) -> Result<ExitCode> {
     let record = Record::load(&layout)?.unwrap_or(record);
     start::print_ready(&record);
     if let Some(Check { detail, next: Some(next), .. }) = logout::check(&record) {
-        view::tell(&format!("warning: {detail}; to prevent that: {next}"));
+        view::print_message(&format!("warning: {detail}; to prevent that: {next}"));
     }
     match app.output() {
         Output::Json => json::print(&Object::new("LocalCluster", &record))?,
         Output::Table => {
-            view::tell("next: stratavore new NAME, then stratavore NAME; stop with stratavore down")
+            view::print_message("next: stratavore new NAME, then stratavore NAME; stop with stratavore down")
         }
     }
     OK
@@ -76,7 +76,7 @@ async fn foreground(app: &App, layout: &Layout, programs: &Programs, record: Rec
         tokio::time::sleep(Duration::from_millis(50)).await;
         start::until_ready(app, layout, programs).await?;
         start::print_ready(&record);
-        view::tell("Ctrl-C stops everything");
+        view::print_message("Ctrl-C stops everything");
         std::future::pending::<Result<()>>().await
     };
     let ended = tokio::select! {
@@ -86,7 +86,7 @@ async fn foreground(app: &App, layout: &Layout, programs: &Programs, record: Rec
         _ = interrupt.recv() => Ok(()),
         _ = terminate.recv() => Ok(()),
     };
-    view::tell("stopping");
+    view::print_message("stopping");
     let mut record = Record::load(layout)?.unwrap_or(record);
     let stopped = tokio::select! {
         stopped = stop::stop_all(&app.globals, layout, &mut record, std::process::id()) => stopped,

@@ -105,7 +105,7 @@ pub(crate) async fn run(app: &App, args: UsersArgs) -> Result<ExitCode> {
                     .await
             };
             app.client()?.mutate(&format!("remove device {device}"), None, call).await?;
-            view::tell(&format!("device {device} is removed"));
+            view::print_message(&format!("device {device} is removed"));
         }
         UsersCommand::Remove { user, yes, request_id } => {
             confirm_or_abort(app, yes, &format!("Remove {user} and their secrets? [y/N] "))?;
@@ -115,7 +115,7 @@ pub(crate) async fn run(app: &App, args: UsersArgs) -> Result<ExitCode> {
                     .await
             };
             app.client()?.mutate(&format!("remove {user}"), request_id, call).await?;
-            view::tell(&format!("{user} is removed; their runners and sessions stay with their projects"));
+            view::print_message(&format!("{user} is removed; their runners and sessions stay with their projects"));
         }
     }
     OK

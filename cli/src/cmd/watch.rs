@@ -15,7 +15,7 @@ use tonic::Streaming;
 
 use crate::app::App;
 use crate::args::Output;
-use crate::client::{self, Once};
+use crate::client::{self, AttemptError};
 use crate::complete;
 use crate::errors::{Failure, Result};
 use crate::term::raw;
@@ -217,11 +217,11 @@ impl<'a> Changes<'a> {
                 Err(status) => status,
             };
             self.stream = None;
-            match self.app.client()?.failed(status) {
-                Once::Refused(status) if status.code() != tonic::Code::Unavailable => {
+            match self.app.client()?.classify_error(status) {
+                AttemptError::Refused(status) if status.code() != tonic::Code::Unavailable => {
                     return Err(Failure::from_status(&status, "watch the runners"));
                 }
-                Once::Fatal(failure) => return Err(failure),
+                AttemptError::Fatal(failure) => return Err(failure),
                 _ => tokio::time::sleep(REOPEN_PAUSE).await,
             }
         }

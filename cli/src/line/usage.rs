@@ -208,8 +208,7 @@ pub(crate) fn refuse_reserved(name: &str) -> Result<(), Failure> {
 
 /// The command to suggest for starting a project: `stratavore PROJECT`, or `stratavore launch PROJECT` if the name is a current or
 /// planned command.
-// RENAME: start_command_for
-pub(crate) fn reached_by(project: &str) -> String {
+pub(crate) fn start_command_for(project: &str) -> String {
     let is_command =
         PLANNED_COMMANDS.contains(&project) || super::command_names().iter().any(|name| name == project);
     format!("stratavore {}{project}", if is_command { "launch " } else { "" })
@@ -306,7 +305,7 @@ mod tests {
     #[test]
     fn a_project_named_like_a_newer_command_needs_launch() {
         assert!(refuse_reserved("sessions").is_ok());
-        assert_eq!(reached_by("sessions"), "stratavore launch sessions");
-        assert_eq!(reached_by("web"), "stratavore web");
+        assert_eq!(start_command_for("sessions"), "stratavore launch sessions");
+        assert_eq!(start_command_for("web"), "stratavore web");
     }
 }

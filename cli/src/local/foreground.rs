@@ -56,7 +56,7 @@ impl Tails {
     pub(crate) fn show(&mut self) {
         for tail in &mut self.0 {
             for line in tail.lines() {
-                view::tell(&format!("{} | {}", tail.name, filter::one_line(&line)));
+                view::print_message(&format!("{} | {}", tail.name, filter::one_line(&line)));
             }
         }
     }

@@ -61,7 +61,7 @@ async fn join(
     command.arg("--data-dir").arg(&member.data_dir).arg("--server").arg(servers).args(["--token-file", "-"]);
     let operation = format!("let {} join", member.name);
     tool::run(command, Some(&token.reveal()), &layout.log(&member.name), &operation).await?;
-    view::tell(&format!("{} has joined", member.name));
+    view::print_message(&format!("{} has joined", member.name));
     Ok(())
 }
 

@@ -135,12 +135,12 @@ pub(crate) async fn start(layout: &Layout, args: &UpArgs, record: Option<&Record
             .next("when its runners may end: stratavore down, then the same again"));
     }
     if args.with_postgres && servers.postgres.is_none() {
-        view::tell("making a Postgres for the history");
+        view::print_message("making a Postgres for the history");
         servers.postgres = Some(make_postgres(layout).await?);
         servers.save(layout)?;
     }
     if args.with_rabbitmq && servers.rabbitmq.is_none() {
-        view::tell("making a RabbitMQ for the events");
+        view::print_message("making a RabbitMQ for the events");
         servers.rabbitmq = Some(make_rabbitmq(layout)?);
         servers.save(layout)?;
     }
@@ -176,7 +176,7 @@ async fn start_rabbitmq(layout: &Layout, servers: &mut Servers) -> Result<()> {
         servers.save(layout)?;
         match wait_until_listening(layout, "rabbitmq", &server).await {
             Err(_) if server.alive().is_none() && starts < RABBITMQ_STARTS_MAX => {
-                view::tell("RabbitMQ ended while it started; trying again with other ports");
+                view::print_message("RabbitMQ ended while it started; trying again with other ports");
             }
             outcome => return outcome,
         }
@@ -191,12 +191,12 @@ fn print_connection_info(layout: &Layout, servers: &Servers) -> Result<()> {
         replace_private(&file, format!("127.0.0.1:{port}:*:{USER}:{password}\n").as_bytes())
             .map_err(|error| failed("cannot write the password for psql", &error))?;
         let file = file.to_string_lossy().replace('\'', r"'\''");
-        view::tell(&format!(
+        view::print_message(&format!(
             "Postgres: PGPASSFILE='{file}' psql postgres://{USER}@127.0.0.1:{port}/{DATABASE}"
         ));
     }
     if let Some(Server { port, .. }) = &servers.rabbitmq {
-        view::tell(&format!(
+        view::print_message(&format!(
             "RabbitMQ: amqp://{USER}@127.0.0.1:{port}, password in {}",
             path(layout).display()
         ));
@@ -281,14 +281,14 @@ async fn make_postgres(layout: &Layout) -> Result<Server> {
             std::fs::DirBuilder::new().recursive(true).mode(0o755).create(POSTGRES_PARENT_FOR_ROOT)?;
         }
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
-        postgres.give(&directory)
+        postgres.chown_to_server_user(&directory)
     };
     make().map_err(|error| failed("cannot make the directory of Postgres", &error))?;
     let password = Uuid::new_v4().simple().to_string();
     let (data, secret) = (directory.join("data"), directory.join("secret"));
     let write_password_file = || -> io::Result<()> {
         std::fs::write(&secret, &password)?;
-        postgres.give(&secret)
+        postgres.chown_to_server_user(&secret)
     };
     write_password_file().map_err(|error| failed("cannot write the password for initdb", &error))?;
     let mut initdb = postgres.command("initdb", &directory);

@@ -92,7 +92,7 @@ pub(crate) async fn prepare(
     if let Some(first) = record.nodes.first()
         && !record.nodes.iter().any(|node| layout.is_initialised(&node.name))
     {
-        view::tell(&format!("making a cluster of {}", record.size()));
+        view::print_message(&format!("making a cluster of {}", record.size()));
         init(layout, programs, first, record.listen).await?;
     }
     write_context(globals, layout, &record)?;
@@ -276,12 +276,12 @@ impl RestartCounts {
 pub(crate) fn print_ready(record: &Record) {
     for member in record.members().filter(|member| member.is_removed()) {
         let (name, dir) = (&member.name, member.data_dir.display());
-        view::tell(&format!(
+        view::print_message(&format!(
             "{name} was removed from the cluster; with {dir} moved away, up makes a new one"
         ));
     }
     let ports = not_removed(&record.nodes).filter_map(|node| node.ports).map(|ports| ports.grpc.to_string());
-    view::tell(&format!(
+    view::print_message(&format!(
         "the local cluster is up: {} ({} {}); context {LOCAL}",
         record.size(),
         if not_removed(&record.nodes).count() == 1 { "port" } else { "ports" },

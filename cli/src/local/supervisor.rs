@@ -188,7 +188,7 @@ impl Supervisor {
                 self.exits.push(Box::pin(wait_for_exit(member.clone(), child)));
             }
             Err(error) => {
-                view::tell(&format!("{name} cannot be started: {error}"));
+                view::print_message(&format!("{name} cannot be started: {error}"));
                 state.start_at = Some(TokioInstant::now() + state.backoff.after(Duration::ZERO));
             }
         }
@@ -198,11 +198,11 @@ impl Supervisor {
         let Some(state) = self.states.get_mut(name) else { return };
         let ran = state.started.take().map_or(Duration::ZERO, |started| started.elapsed());
         if self.record.members().any(|member| member.name == name && member.is_removed()) {
-            return view::tell(&format!("{name} was removed from the cluster and is not started again"));
+            return view::print_message(&format!("{name} was removed from the cluster and is not started again"));
         }
         let pause = state.backoff.after(ran);
         state.start_at = Some(TokioInstant::now() + pause);
-        view::tell(&format!("{name} has ended; it is started again in {pause:?}"));
+        view::print_message(&format!("{name} has ended; it is started again in {pause:?}"));
     }
 
     fn save(&self) -> Result<()> {
@@ -221,8 +221,8 @@ async fn wait_for_exit(member: Member, mut child: Child) -> String {
     match child.wait().await {
         Ok(status)
             if status.code() == Some(AGENT_REMOVED) && std::fs::write(member.removed_mark(), "").is_ok() => {}
-        Ok(status) => view::tell(&format!("{name}: {status}")),
-        Err(error) => view::tell(&format!("{name} cannot be waited for: {error}")),
+        Ok(status) => view::print_message(&format!("{name}: {status}")),
+        Err(error) => view::print_message(&format!("{name} cannot be waited for: {error}")),
     }
     name
 }

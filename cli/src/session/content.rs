@@ -30,11 +30,9 @@ pub(crate) struct TranscriptMessage {
 #[derive(Debug, Default)]
 pub(crate) struct Content {
     pub(crate) end: Point,
-    // RENAME: messages
-    pub(crate) said: Vec<TranscriptMessage>,
+    pub(crate) messages: Vec<TranscriptMessage>,
     /// The checkpoints, each with the journal position after its record.
-    // RENAME: checkpoints
-    pub(crate) marks: Vec<(Point, Mark)>,
+    pub(crate) checkpoints: Vec<(Point, Mark)>,
     /// The agent program's own transcript files by name, if the caller asked for them.
     pub(crate) files: BTreeMap<String, String>,
 }
@@ -58,14 +56,14 @@ pub(crate) async fn read_fresh(app: &App, session: &Session, with_files: bool) -
     let host_has_files =
         !matches!(session.state.as_str(), "lost" | "pending" | "found") && !super::summary(session).closed;
     let failed = if host_has_files && !session.host.is_empty() {
-        tunnel::order(app, session, Purpose::Checkpoint(true)).await.err()
+        tunnel::run_on_host(app, session, Purpose::Checkpoint(true)).await.err()
     } else {
         None
     };
     let content = read(app, session, with_files).await?;
-    if let Some((_, mark)) = content.marks.last().filter(|_| failed.is_some() || session.state == "lost") {
+    if let Some((_, mark)) = content.checkpoints.last().filter(|_| failed.is_some() || session.state == "lost") {
         let (age, turn) = (view::time::age(mark.at_ms.try_into().unwrap_or(0)), mark.turn);
-        view::tell(&format!(
+        view::print_message(&format!(
             "its host cannot store the present files: these are {age} old, from after turn {turn}"
         ));
     }
@@ -74,8 +72,7 @@ pub(crate) async fn read_fresh(app: &App, session: &Session, with_files: bool) -
 
 /// Reads the late content: records that a disconnected host wrote after the session had already been resumed elsewhere. They are kept,
 /// but are not part of the conversation (rule S2 in docs/protocol.md).
-// RENAME: read_late
-pub(crate) async fn late(app: &App, session: &Session) -> Result<Vec<Content>> {
+pub(crate) async fn read_late(app: &App, session: &Session) -> Result<Vec<Content>> {
     let store = Store::new(app, "read the session");
     let ends = conversation::ends(&store, &session.id).await?;
     let parts = conversation::parts(&store, &session.id, ends.last().copied()).await?;
@@ -87,13 +84,12 @@ pub(crate) async fn late(app: &App, session: &Session) -> Result<Vec<Content>> {
                 .await?,
         );
     }
-    all.retain(|content| !content.said.is_empty() || !content.marks.is_empty());
+    all.retain(|content| !content.messages.is_empty() || !content.checkpoints.is_empty());
     Ok(all)
 }
 
 /// Reads the session as it was at a position, which may be within late content.
-// RENAME: read_until
-pub(crate) async fn until(app: &App, session: &Session, end: Point) -> Result<Content> {
+pub(crate) async fn read_until(app: &App, session: &Session, end: Point) -> Result<Content> {
     let store = Store::new(app, "read the session");
     collect_records(&store, Records::until(&store, &session.id, Some(end)).await?, end, false).await
 }
@@ -107,9 +103,9 @@ async fn collect_records(
     let (mut content, mut turn) = (Content { end, ..Content::default() }, 1);
     while let Some(record) = records.next(store).await? {
         match record {
-            Record::Said { role, text } => content.said.push(TranscriptMessage { turn, role, text }),
+            Record::Said { role, text } => content.messages.push(TranscriptMessage { turn, role, text }),
             Record::Turn(ended) => turn = ended.saturating_add(1),
-            Record::Checkpoint(mark) => content.marks.push((records.place(), *mark)),
+            Record::Checkpoint(mark) => content.checkpoints.push((records.place(), *mark)),
             Record::Line { file, text, .. } if with_files => {
                 content.files.entry(file).or_default().extend([&text, "\n"])
             }
@@ -122,15 +118,14 @@ async fn collect_records(
 impl Content {
     /// Returns the checkpoint at the end of a turn, where turn 0 is the start of the session. Without a turn it returns the newest
     /// checkpoint.
-    // RENAME: checkpoint_of_turn
-    pub(crate) fn mark(&self, session: &Session, turn: Option<u32>) -> Result<&Mark> {
-        let mut marks = self.marks.iter().map(|(_, mark)| mark);
+    pub(crate) fn checkpoint_of_turn(&self, session: &Session, turn: Option<u32>) -> Result<&Mark> {
+        let mut marks = self.checkpoints.iter().map(|(_, mark)| mark);
         let found = match turn {
             Some(turn) => marks.find(|mark| is_of_turn(mark, turn)),
             None => marks.next_back(),
         };
         if let Some((mark, turn)) = found.zip(turn).filter(|(mark, turn)| mark.turn != *turn && *turn > 0) {
-            view::tell(&format!(
+            view::print_message(&format!(
                 "turn {turn} has no checkpoint of its own: these are the files after turn {}",
                 mark.turn
             ));

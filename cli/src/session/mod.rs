@@ -25,8 +25,7 @@ pub(crate) async fn get(app: &App, name: &str) -> Result<Session> {
 
 /// Like [`get`], but first registers a session in the state `found`. Such a session exists only as files in the session store, for
 /// example after an import or a restore.
-// RENAME: get_or_adopt
-pub(crate) async fn adopted(app: &App, name: &str) -> Result<Session> {
+pub(crate) async fn get_or_adopt(app: &App, name: &str) -> Result<Session> {
     let session = get(app, name).await?;
     if session.state != "found" {
         return Ok(session);

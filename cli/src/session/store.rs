@@ -43,7 +43,7 @@ impl Remote for Store<'_> {
         self.meter
             .borrow_mut()
             .line(Instant::now(), self.doing, Unit::Bytes, done, total)
-            .inspect(|line| view::tell(line));
+            .inspect(|line| view::print_message(line));
     }
 }
 
@@ -62,7 +62,7 @@ pub(crate) async fn upload_settings(app: &App, project: &str, kind: Kind, dir: &
     }
     let home = Home::collect(kind, &variable, dir).map_err(cannot("read your own settings"))?;
     if !home.left_out.is_empty() {
-        view::tell(&filter::one_line(&format!(
+        view::print_message(&filter::one_line(&format!(
             "of your own settings not taken along: {}",
             home.left_out.join(", ")
         )));

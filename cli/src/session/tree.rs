@@ -20,13 +20,12 @@ use crate::{filter, view};
 
 /// A temporary vault, which is deleted when this is dropped.
 #[derive(Debug)]
-// RENAME: TempVault
-pub(crate) struct Scratch {
+pub(crate) struct TempVault {
     dir: TempDir,
     pub(crate) vault: Vault,
 }
 
-impl Scratch {
+impl TempVault {
     pub(crate) fn new() -> Result<Self> {
         let dir = TempDir::with_prefix("stratavore-").map_err(cannot("make a temporary directory"))?;
         Ok(Self { vault: Vault::open(dir.path()).map_err(cannot("keep checkpoints on this machine"))?, dir })
@@ -40,8 +39,7 @@ impl Scratch {
 
     /// Runs `work` on the vault in a blocking thread, so that Ctrl-C and the connection are still handled. `doing` names the operation in
     /// errors.
-    // RENAME: run_blocking
-    pub(crate) async fn work<T: Send + 'static>(
+    pub(crate) async fn run_blocking<T: Send + 'static>(
         &self,
         doing: &str,
         work: impl FnOnce(&Vault, Progress<'_>) -> stratavore_checkpoint::Result<T> + Send + 'static,
@@ -53,7 +51,7 @@ impl Scratch {
                 meter
                     .borrow_mut()
                     .line(Instant::now(), step.what, Unit::Files, step.done, step.total)
-                    .inspect(|line| view::tell(line));
+                    .inspect(|line| view::print_message(line));
             })
         });
         done.await.map_err(cannot(doing))?.map_err(cannot(doing))
@@ -61,8 +59,7 @@ impl Scratch {
 }
 
 /// Checks that a directory may be uploaded, and returns its canonical path.
-// RENAME: uploadable_directory
-pub(crate) fn source(typed: &Path) -> Result<PathBuf> {
+pub(crate) fn uploadable_directory(typed: &Path) -> Result<PathBuf> {
     let refused = |why: String| {
         Failure::usage(format!("{} cannot be sent", typed.display()))
             .cause(why)
@@ -84,7 +81,7 @@ pub(crate) fn source(typed: &Path) -> Result<PathBuf> {
 /// Uploads a local directory, including uncommitted work, as the first checkpoint of a session. Returns the record for the session's
 /// journal.
 pub(crate) async fn send(app: &App, trees: Trees<'_>, tree: PathBuf, turn: u32) -> Result<Mark> {
-    let (store, scratch) = (Store::new(app, "send the files"), Scratch::new()?);
+    let (store, scratch) = (Store::new(app, "send the files"), TempVault::new()?);
     let histories = trees.histories(&store).await?;
     let doing = format!("read {}", tree.display());
     let take = move |vault: &Vault, progress: Progress<'_>| {
@@ -101,26 +98,25 @@ pub(crate) async fn send(app: &App, trees: Trees<'_>, tree: PathBuf, turn: u32) 
             progress,
         )
     };
-    let taken = scratch.work(&doing, take).await?.ok_or_else(|| cannot(&doing)("it gave no checkpoint"))?;
+    let taken = scratch.run_blocking(&doing, take).await?.ok_or_else(|| cannot(&doing)("it gave no checkpoint"))?;
     trees.send(&store, &scratch.vault, &taken).await?;
-    tell_left_out(&taken.checkpoint);
+    warn_about_omitted_files(&taken.checkpoint);
     Ok(Mark { turn, why: Why::Start, at_ms: now_ms(), checkpoint: taken.checkpoint })
 }
 
 /// Writes a checkpoint into a new directory.
 pub(crate) async fn restore(app: &App, session: &Session, checkpoint: Checkpoint, dir: &Path) -> Result<()> {
-    let (scratch, doing) = (Scratch::new()?, format!("write {}", dir.display()));
+    let (scratch, doing) = (TempVault::new()?, format!("write {}", dir.display()));
     let dir = std::path::absolute(dir).map_err(cannot(&doing))?;
     scratch.fetch(app, session, &checkpoint).await?;
-    tell_left_out(&checkpoint);
-    scratch.work(&doing, move |vault, progress| vault.restore(&checkpoint, &dir, progress)).await
+    warn_about_omitted_files(&checkpoint);
+    scratch.run_blocking(&doing, move |vault, progress| vault.restore(&checkpoint, &dir, progress)).await
 }
 
 /// Tells the user which files the checkpoint does not contain.
-// RENAME: warn_about_omitted_files
-pub(crate) fn tell_left_out(checkpoint: &Checkpoint) {
+pub(crate) fn warn_about_omitted_files(checkpoint: &Checkpoint) {
     if !checkpoint.left_out.is_empty() {
-        view::tell(&filter::one_line(&format!("left out: {}", checkpoint.left_out.join(", "))));
+        view::print_message(&filter::one_line(&format!("left out: {}", checkpoint.left_out.join(", "))));
     }
 }
 

@@ -61,8 +61,7 @@ pub(crate) async fn open(
 }
 
 /// Asks the host for an operation without input or output, and waits until it is done.
-// RENAME: run_on_host
-pub(crate) async fn order(app: &App, session: &Session, purpose: Purpose) -> Result<()> {
+pub(crate) async fn run_on_host(app: &App, session: &Session, purpose: Purpose) -> Result<()> {
     let (_sender, mut receiver) = open(app, session, purpose).await?;
     while receiver.next().await?.is_some() {}
     Ok(())

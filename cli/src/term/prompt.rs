@@ -21,7 +21,7 @@ pub(crate) fn ask(question: &str) -> Result<String> {
     stderr.write_all(question.as_bytes())?;
     stderr.flush()?;
     let mut line = String::new();
-    if crate::signals::asking(|| std::io::stdin().lock().read_line(&mut line))? == 0 {
+    if crate::signals::during_prompt(|| std::io::stdin().lock().read_line(&mut line))? == 0 {
         return Err(Failure::interrupted());
     }
     Ok(line.trim().to_owned())

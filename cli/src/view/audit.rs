@@ -5,7 +5,7 @@ use serde::Serialize;
 use stratavore_proto::v1;
 
 use super::event::{ABANDONED, WIDE_TERMINAL_COLUMNS, id_text, narrow};
-use super::json::known;
+use super::json::non_empty;
 use super::style::{BAD, CAUTION, GOOD, PLAIN};
 use super::table::{Cell, Table, stdout_columns};
 use super::time;
@@ -36,9 +36,9 @@ impl From<&v1::AuditEntry> for EntryJson {
             time: time::rfc3339(entry.time_unix_ms),
             actor: entry.actor.clone(),
             verb: entry.verb.clone(),
-            project: known(&entry.project),
+            project: non_empty(&entry.project),
             outcome: entry.outcome.clone(),
-            arguments: known(&entry.arguments),
+            arguments: non_empty(&entry.arguments),
             abandoned: entry.abandoned,
         }
     }

@@ -4,14 +4,14 @@
 use serde_json::{Value, json};
 use stratavore_proto::v1::NotifyChannel;
 
-use super::json::known;
+use super::json::non_empty;
 use super::table::Table;
 use super::time;
 use crate::args::Output;
 use crate::errors::Result;
 
 fn item(channel: &NotifyChannel, new_secret: Option<&str>) -> Value {
-    let failure = |why: &str, since| known(why).map(|why| json!({"why": why, "since": time::rfc3339(since)}));
+    let failure = |why: &str, since| non_empty(why).map(|why| json!({"why": why, "since": time::rfc3339(since)}));
     let mut item = json!({
         "name": channel.name,
         "owner": channel.owner,
@@ -23,9 +23,9 @@ fn item(channel: &NotifyChannel, new_secret: Option<&str>) -> Value {
         "everybody": channel.everybody,
         "text": channel.text,
         "min_priority": channel.min_priority,
-        "quiet_hours": known(&channel.quiet_hours),
+        "quiet_hours": non_empty(&channel.quiet_hours),
         "wake_priority": channel.wake_priority,
-        "time_zone": known(&channel.time_zone),
+        "time_zone": non_empty(&channel.time_zone),
         "remind_after_ms": channel.remind_after_ms,
         "buttons_ms": channel.buttons_ms,
         "delivered": channel.delivered,
@@ -73,7 +73,7 @@ pub(crate) fn print(
             let mut table =
                 Table::new(&headers).wide(wide).optional_columns(&["EVENTS", "SENT", "TEXT"]).wrapping();
             for channel in channels {
-                let quiet = known(format!("{} {}", channel.quiet_hours, channel.time_zone).trim());
+                let quiet = non_empty(format!("{} {}", channel.quiet_hours, channel.time_zone).trim());
                 let cells = [
                     channel.name.clone(),
                     channel.owner.clone(),

@@ -6,7 +6,7 @@ use serde::Serialize;
 use stratavore_proto::v1;
 
 use super::fold::fold;
-use super::json::{self, known};
+use super::json::{self, non_empty};
 use super::style::{BAD, CAUTION, GOOD, PLAIN, QUIET, paint};
 use super::table::{self, Cell, Table};
 use super::time;
@@ -47,12 +47,12 @@ impl From<&v1::Event> for EventJson {
             ordinal: id.ordinal,
             time: time::rfc3339(event.time_unix_ms),
             kind: event.r#type.clone(),
-            project: known(&event.project),
-            runner: known(&event.runner),
+            project: non_empty(&event.project),
+            runner: non_empty(&event.runner),
             epoch: event.epoch.as_ref().map(epoch_text),
-            host: known(&event.host),
-            reason: known(&event.reason),
-            runner_name: known(&event.runner_name),
+            host: non_empty(&event.host),
+            reason: non_empty(&event.reason),
+            runner_name: non_empty(&event.runner_name),
             abandoned: event.abandoned,
         }
     }

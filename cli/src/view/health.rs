@@ -6,7 +6,7 @@ use serde::Serialize;
 use stratavore_proto::v1::{ComponentHealth, Health};
 
 use super::fold::fold;
-use super::json::known;
+use super::json::non_empty;
 use super::style::{BAD, GOOD, QUIET};
 use super::table::{Cell, Table, stdout_columns};
 use crate::args::Output;
@@ -29,7 +29,7 @@ impl From<&ComponentHealth> for HealthJson {
             name: component.name.clone(),
             health: word(component.health()),
             message: component.message.clone(),
-            next: known(&component.next),
+            next: non_empty(&component.next),
             details: details.collect(),
         }
     }
@@ -66,7 +66,7 @@ fn table(components: &[ComponentHealth], verbose: bool, columns: Option<usize>) 
         };
         let word = Cell::styled(style, word(component.health()));
         let mut texts = vec![component.message.clone()];
-        texts.extend(known(&component.next).map(|next| format!("next: {next}")));
+        texts.extend(non_empty(&component.next).map(|next| format!("next: {next}")));
         texts.extend(
             component
                 .details

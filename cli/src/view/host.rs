@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use stratavore_proto::v1::{self, HostState};
 
-use super::json::known;
+use super::json::non_empty;
 use super::style::{BAD, CAUTION, GOOD, PLAIN, QUIET};
 use super::table::{Cell, Table};
 use super::time;
@@ -82,12 +82,12 @@ impl From<&v1::Host> for HostJson {
             labels: host.labels.clone().into_iter().collect(),
             slots: host.slots,
             slots_used: host.slots_used,
-            boot_id: known(&host.boot_id),
+            boot_id: non_empty(&host.boot_id),
             lease_ms_left: host.lease_ms_left,
-            gateway: known(&host.gateway),
+            gateway: non_empty(&host.gateway),
             runners: host.runners,
             features: host.features.clone(),
-            lease: known(&host.lease),
+            lease: non_empty(&host.lease),
             draining: host.draining,
             forgotten: host.forgotten,
             resources: host

@@ -5,7 +5,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use stratavore_proto::v1::{GetQuestionResponse, Policy, Question};
 
-use super::json::{self, known};
+use super::json::{self, non_empty};
 use super::style::{CAUTION, QUIET, paint};
 use super::table::Table;
 use super::time;
@@ -51,16 +51,16 @@ impl From<Question> for QuestionJson {
             runner: question.runner,
             project: question.project,
             kind: question.kind,
-            tool: known(&question.tool),
+            tool: non_empty(&question.tool),
             text: question.text,
             truncated: question.truncated,
             choices: question.choices,
             state: question.state,
-            choice: known(&question.choice),
-            answer_text: known(&question.answer_text),
-            answered_by: known(&question.answered_by),
-            answered_through: known(&question.answered_through),
-            closed_because: known(&question.closed_because),
+            choice: non_empty(&question.choice),
+            answer_text: non_empty(&question.answer_text),
+            answered_by: non_empty(&question.answered_by),
+            answered_through: non_empty(&question.answered_through),
+            closed_because: non_empty(&question.closed_because),
             asked_at: time::rfc3339(question.asked_at_unix_ms),
             answered_at: time::rfc3339(question.answered_at_unix_ms),
             started_by: question.started_by,
@@ -137,7 +137,7 @@ pub(crate) fn list(output: Output, questions: &[Question], more: u32) -> Result<
                 questions.iter().cloned().map(QuestionJson::from).collect(),
             ))?;
         }
-        Output::Table if questions.is_empty() => super::tell("nobody waits for an answer"),
+        Output::Table if questions.is_empty() => super::print_message("nobody waits for an answer"),
         Output::Table => {
             super::print(
                 &questions
@@ -149,7 +149,7 @@ pub(crate) fn list(output: Output, questions: &[Question], more: u32) -> Result<
         }
     }
     if more > 0 {
-        super::tell(&format!("{more} more are left out; choose with --project or --session"));
+        super::print_message(&format!("{more} more are left out; choose with --project or --session"));
     }
     Ok(())
 }
@@ -158,8 +158,7 @@ pub(crate) fn list(output: Output, questions: &[Question], more: u32) -> Result<
 ///
 /// # Errors
 /// Fails when stdout is closed.
-// RENAME: print_change
-pub(crate) fn change(output: Output, question: &Question) -> Result<()> {
+pub(crate) fn print_change(output: Output, question: &Question) -> Result<()> {
     match output {
         Output::Json => json::print_line(&QuestionJson::from(question.clone())),
         Output::Table if question.state == "open" => super::print(&question_text(question, LISTED_LINES_MAX)),
@@ -189,7 +188,7 @@ pub(crate) fn show(output: Output, found: GetQuestionResponse) -> Result<()> {
         }
     }
     if is_cut {
-        super::tell(&one_line(&format!("this is only its beginning: {}", found.problem)));
+        super::print_message(&one_line(&format!("this is only its beginning: {}", found.problem)));
     }
     Ok(())
 }
@@ -201,7 +200,7 @@ pub(crate) fn show(output: Output, found: GetQuestionResponse) -> Result<()> {
 pub(crate) fn policies(output: Output, policies: &[Policy]) -> Result<()> {
     let items = policies.iter().map(|policy| {
         json!({
-            "id": policy.id, "project": known(&policy.project), "tool": policy.tool, "pattern": known(&policy.pattern),
+            "id": policy.id, "project": non_empty(&policy.project), "tool": policy.tool, "pattern": non_empty(&policy.pattern),
             "choice": policy.choice, "created_by": policy.created_by, "active": policy.active,
             "created_at": time::rfc3339(policy.created_at_unix_ms),
         })
@@ -215,7 +214,7 @@ pub(crate) fn policies(output: Output, policies: &[Policy]) -> Result<()> {
                 format!("{} (lacks the role)", policy.created_by)
             };
             let [project, pattern] =
-                [&policy.project, &policy.pattern].map(|text| known(text).unwrap_or_else(|| "(any)".into()));
+                [&policy.project, &policy.pattern].map(|text| non_empty(text).unwrap_or_else(|| "(any)".into()));
             table.row(
                 [&policy.id, &project, &policy.choice, &policy.tool, &by, &pattern].map(Into::into).into(),
             );

@@ -70,8 +70,7 @@ fn serialization_failure(error: serde_json::Error) -> Failure {
 }
 
 /// Returns `None` for empty text, so that an unset protobuf string becomes `null` in JSON.
-// RENAME: non_empty
-pub(crate) fn known(text: &str) -> Option<String> {
+pub(crate) fn non_empty(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }
 

@@ -46,8 +46,7 @@ pub(crate) fn print(text: &str) -> Result<()> {
 }
 
 /// Prints a one-line message for the user to stderr.
-// RENAME: print_message
-pub(crate) fn tell(text: &str) {
+pub(crate) fn print_message(text: &str) {
     // A message that cannot be written is no reason to fail.
     let mut stderr = anstream::stderr().lock();
     drop(writeln!(stderr, "{}", program::adapt_suggestions(text)));

@@ -10,7 +10,7 @@ use serde::Serialize;
 use stratavore_proto::v1::{self, RunnerState};
 
 use super::event::epoch_text;
-use super::json::known;
+use super::json::non_empty;
 use super::style::{self, QUIET};
 use super::table::{Cell, Table};
 use super::time;
@@ -64,8 +64,8 @@ impl From<&v1::Exit> for ExitJson {
         Self {
             code: exit.code,
             signal: exit.signal,
-            reason: known(&exit.reason),
-            detail: known(&exit.detail),
+            reason: non_empty(&exit.reason),
+            detail: non_empty(&exit.detail),
         }
     }
 }
@@ -90,7 +90,7 @@ impl From<&v1::Runner> for RunnerJson {
             project: runner.project.clone(),
             state: state_word(runner.state()),
             epoch: runner.epoch.map(|epoch| epoch_text(&epoch)),
-            host: known(&runner.host),
+            host: non_empty(&runner.host),
             pid: (runner.pid != 0).then_some(runner.pid),
             on_disconnect: match runner.on_disconnect() {
                 v1::OnDisconnect::Stop => "stop",
@@ -110,11 +110,11 @@ impl From<&v1::Runner> for RunnerJson {
             isolation: crate::args::isolation::non_default_name(spec.isolation()),
             command: spec.command,
             session: spec.session.map(|session| session.id),
-            activity: known(&runner.activity),
+            activity: non_empty(&runner.activity),
             created_at: time::rfc3339(runner.created_at_unix_ms),
             started_at: time::rfc3339(runner.started_at_unix_ms),
             ended_at: time::rfc3339(runner.ended_at_unix_ms),
-            reason: known(&runner.reason),
+            reason: non_empty(&runner.reason),
             last_exit: last_exit(runner).map(ExitJson::from),
             exit: runner.exit.as_ref().map(ExitJson::from),
         }
@@ -174,7 +174,7 @@ fn cell_or_dash(text: &str) -> Cell {
 fn reason_column(runner: &v1::Runner) -> String {
     let was_restarted = runner.restart_attempts > 0;
     match &runner.exit {
-        Some(exit) if gave_up(runner) => {
+        Some(exit) if reached_restart_limit(runner) => {
             format!("{} after {} restarts", exit_text(exit), runner.restart_limit)
         }
         Some(exit) => exit_text(exit),
@@ -185,7 +185,7 @@ fn reason_column(runner: &v1::Runner) -> String {
         None if runner.state() == RunnerState::Running
             && !matches!(runner.activity.as_str(), "" | "running") =>
         {
-            known(&runner.activity_detail)
+            non_empty(&runner.activity_detail)
                 .map_or_else(|| runner.activity.clone(), |detail| format!("{}: {detail}", runner.activity))
         }
         None if was_restarted && runner.reason.is_empty() => restart_count_text(runner),
@@ -208,8 +208,7 @@ pub(crate) fn reason(runner: &v1::Runner) -> String {
 const RESTART_LIMIT: &str = "restart_limit";
 
 /// Whether the runner ended because it reached its limit of consecutive restarts.
-// RENAME: reached_restart_limit
-pub(crate) fn gave_up(runner: &v1::Runner) -> bool {
+pub(crate) fn reached_restart_limit(runner: &v1::Runner) -> bool {
     is_ended(runner) && runner.reason == RESTART_LIMIT
 }
 

@@ -3,7 +3,7 @@
 use serde::Serialize;
 use stratavore_proto::v1::Schedule;
 
-use super::json::known;
+use super::json::non_empty;
 use super::runner::command_line;
 use super::table::Table;
 use super::time;
@@ -35,11 +35,11 @@ pub(crate) fn print(output: Output, schedules: &[Schedule]) -> Result<()> {
                 project,
                 command,
                 count,
-                cron: known(&cron),
-                time_zone: known(&time_zone),
+                cron: non_empty(&cron),
+                time_zone: non_empty(&time_zone),
                 next_at: time::rfc3339(next_at_unix_ms),
                 created_by,
-                skipped: known(&skipped),
+                skipped: non_empty(&skipped),
             }
         };
     super::list(output, "ScheduleList", schedules.iter().cloned().map(json).collect(), || {
@@ -57,7 +57,7 @@ pub(crate) fn print(output: Output, schedules: &[Schedule]) -> Result<()> {
             } else {
                 time::until(schedule.next_at_unix_ms)
             };
-            let skipped = known(&schedule.skipped).unwrap_or_else(|| "-".into());
+            let skipped = non_empty(&schedule.skipped).unwrap_or_else(|| "-".into());
             table.row(
                 [
                     &schedule.id,

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use stratavore_journal::progress::bytes;
 use stratavore_proto::v1::Session;
 
-use super::json::{self, Object, known};
+use super::json::{self, Object, non_empty};
 use super::style::{BAD, CAUTION, GOOD, PLAIN, QUIET};
 use super::table::{Cell, Table, fields};
 use super::time;
@@ -26,23 +26,23 @@ pub(crate) fn to_json(session: &Session) -> Value {
     let parent = session_spec.origin.filter(|origin| origin.scope.parse::<uuid::Uuid>().is_ok());
     let tokens =
         json!({"input": report.input_tokens, "output": report.output_tokens, "cache": report.cache_tokens});
-    let checkpoint = known(&report.checkpoint).map(|commit| {
+    let checkpoint = non_empty(&report.checkpoint).map(|commit| {
         json!({"commit": commit, "turn": report.checkpoint_turn, "bytes": report.checkpoint_bytes,
             "taken_at": at(report.checkpoint_at_ms), "left_out": report.left_out})
     });
     json!({
         "id": session.id, "name": session.name, "project": session.project, "agent": session_spec.agent,
-        "state": session.state, "detail": known(&detail(session)), "until": at(report.until_ms),
-        "runner": known(&session.runner), "live": session.live, "host": known(&session.host),
-        "command": session.spec.as_ref().map(|spec| &spec.command), "own_id": known(&report.own_id),
-        "title": known(&report.title), "model": known(&report.model), "turns": report.turns,
-        "last_sentence": known(&report.last_sentence), "files_changed": report.files_changed, "tokens": tokens,
-        "checkpoint": checkpoint, "problem": known(&report.problem), "tree": known(&report.tree),
+        "state": session.state, "detail": non_empty(&detail(session)), "until": at(report.until_ms),
+        "runner": non_empty(&session.runner), "live": session.live, "host": non_empty(&session.host),
+        "command": session.spec.as_ref().map(|spec| &spec.command), "own_id": non_empty(&report.own_id),
+        "title": non_empty(&report.title), "model": non_empty(&report.model), "turns": report.turns,
+        "last_sentence": non_empty(&report.last_sentence), "files_changed": report.files_changed, "tokens": tokens,
+        "checkpoint": checkpoint, "problem": non_empty(&report.problem), "tree": non_empty(&report.tree),
         "port": (session.live && report.port != 0).then_some(report.port), "kept_apart": report.apart,
         "closed": report.closed && !session.live,
         "parent": parent.map(|origin| json!({"id": origin.scope, "turn": origin.turn})),
-        "excerpt": known(&session.excerpt), "created_by": session.created_by,
-        "parent_runner": known(&session.parent_runner), "ancestors": session.ancestors,
+        "excerpt": non_empty(&session.excerpt), "created_by": session.created_by,
+        "parent_runner": non_empty(&session.parent_runner), "ancestors": session.ancestors,
         "created_at": time::rfc3339(session.created_at_unix_ms), "active_at": time::rfc3339(session.active_at_unix_ms),
     })
 }
@@ -62,16 +62,16 @@ pub(crate) fn print(output: Output, sessions: &[Session]) -> Result<()> {
                 session.name.as_str().into(),
                 short_id(session).into(),
                 state(session),
-                known(&session.host).map_or_else(|| Cell::styled(QUIET, "-"), Cell::from),
+                non_empty(&session.host).map_or_else(|| Cell::styled(QUIET, "-"), Cell::from),
                 time::age(session.active_at_unix_ms).into(),
                 report.turns.to_string().into(),
                 report.files_changed.to_string().into(),
                 abbreviated_count(tokens).into(),
                 session.project.as_str().into(),
                 spec(session).agent.into(),
-                known(&report.model).map_or_else(|| Cell::styled(QUIET, "-"), Cell::from),
+                non_empty(&report.model).map_or_else(|| Cell::styled(QUIET, "-"), Cell::from),
                 session.created_by.as_str().into(),
-                last(session).into(),
+                status_line(session).into(),
             ]);
         }
         table
@@ -84,8 +84,7 @@ pub(crate) fn short_id(session: &Session) -> &str {
 }
 
 /// Returns the most important line about the session, for the LAST column.
-// RENAME: status_line
-pub(crate) fn last(session: &Session) -> String {
+pub(crate) fn status_line(session: &Session) -> String {
     let report = summary(session);
     [session.excerpt.clone(), detail(session), report.problem, report.last_sentence, report.title]
         .into_iter()
@@ -125,8 +124,7 @@ fn abbreviated_count(n: u64) -> String {
 }
 
 /// Formats all details of a session, one field on each line.
-// RENAME: details_text
-pub(crate) fn described(session: &Session) -> String {
+pub(crate) fn details_text(session: &Session) -> String {
     let report = summary(session);
     let text_if = |condition: bool, text: String| if condition { text } else { String::new() };
     let taken = time::age(report.checkpoint_at_ms.try_into().unwrap_or(0));
@@ -201,8 +199,7 @@ pub(crate) fn sanitized(text: &[u8]) -> String {
 }
 
 /// Prints the outcome of a command: `sentence` as text, or `fields` as a JSON object of the given kind.
-// RENAME: print_outcome
-pub(crate) fn outcome(
+pub(crate) fn print_outcome(
     output: Output,
     kind: &'static str,
     sentence: &str,

@@ -7,7 +7,7 @@ use stratavore_proto::v1::{
     Account, BillLine, Budget, BudgetUser, ListBudgetsResponse, Price, PriceList, RateLimit, RateWindow,
 };
 
-use super::json::{self, Object, known};
+use super::json::{self, Object, non_empty};
 use super::style::{BAD, PLAIN};
 use super::table::{Cell, Table};
 use super::time;
@@ -49,7 +49,7 @@ fn budget_json(budget: &Budget) -> Value {
 
 pub(crate) fn budgets(output: Output, budgets: &[Budget]) -> Result<()> {
     if budgets.is_empty() && output == Output::Table {
-        super::tell("no budget; `stratavore budget set daily 50 --usd` makes one");
+        super::print_message("no budget; `stratavore budget set daily 50 --usd` makes one");
         return Ok(());
     }
     super::list(output, "BudgetList", budgets.iter().map(budget_json).collect(), || {
@@ -85,7 +85,7 @@ pub(crate) fn explanation(output: Output, answer: &ListBudgetsResponse) -> Resul
     if output == Output::Json {
         let session = |it: &BudgetUser| {
             let granted = it.granted.map(|cost| json!({"tokens": cost.tokens, "micro_usd": cost.micro_usd}));
-            json!({"name": it.session, "host": it.host, "granted": granted, "waits": known(&it.refusal)})
+            json!({"name": it.session, "host": it.host, "granted": granted, "waits": non_empty(&it.refusal)})
         };
         let budgets: Value = answer.budgets.iter().map(budget_json).collect();
         let sessions: Value = answer.sessions.iter().map(session).collect();
@@ -140,7 +140,7 @@ fn cells(mut group: Vec<String>, subscription: bool, [counts @ .., micro_usd]: [
 
 pub(crate) fn bill(output: Output, by: &[String], lines: &[BillLine]) -> Result<()> {
     let item = |line: &BillLine| -> Value {
-        let group = by.iter().map(String::as_str).zip(line.group.iter().map(|name| json!(known(name))));
+        let group = by.iter().map(String::as_str).zip(line.group.iter().map(|name| json!(non_empty(name))));
         let figures = FIGURES.into_iter().zip(figures(line).map(Value::from));
         group.chain([("billing", billing(line.subscription).into())]).chain(figures).collect()
     };
@@ -238,7 +238,7 @@ pub(crate) fn limits(output: Output, accounts: &[Account]) -> Result<()> {
                     time::age(limit.seen_ms.cast_signed()),
                     account.sessions.join(" "),
                 ];
-                table.row(row.map(|text| known(&text).unwrap_or_else(|| "-".into()).into()).into());
+                table.row(row.map(|text| non_empty(&text).unwrap_or_else(|| "-".into()).into()).into());
             }
         }
         table

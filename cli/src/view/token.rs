@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use stratavore_proto::v1;
 
-use super::json::known;
+use super::json::non_empty;
 use super::style::{GOOD, QUIET};
 use super::table::{Cell, Table};
 use super::time;
@@ -37,7 +37,7 @@ impl TokenJson {
     #[must_use]
     pub(crate) fn with_secret(mut self, token: &str, join: &str) -> Self {
         self.token = Some(token.to_owned());
-        self.join = known(join);
+        self.join = non_empty(join);
         self
     }
 }
@@ -50,8 +50,8 @@ impl From<&v1::TokenInfo> for TokenJson {
             state: token.state.clone(),
             created_at: time::rfc3339(token.created_at_unix_ms),
             expires_at: time::rfc3339(token.expires_at_unix_ms),
-            created_by: known(&token.created_by),
-            used_by: known(&token.used_by),
+            created_by: non_empty(&token.created_by),
+            used_by: non_empty(&token.used_by),
             labels: token.labels.clone().into_iter().collect(),
             roles: token.roles.as_ref().map(RolesJson::from),
             token: None,

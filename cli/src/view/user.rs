@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use stratavore_proto::v1;
 
-use super::json::known;
+use super::json::non_empty;
 use super::table::Table;
 use super::time;
 use crate::args::Output;
@@ -19,7 +19,7 @@ pub(crate) struct RolesJson {
 
 impl From<&v1::Roles> for RolesJson {
     fn from(roles: &v1::Roles) -> Self {
-        Self { global: known(&roles.global), projects: roles.projects.clone() }
+        Self { global: non_empty(&roles.global), projects: roles.projects.clone() }
     }
 }
 
@@ -57,6 +57,6 @@ pub(crate) fn print(output: Output, users: &[v1::User]) -> Result<()> {
 /// Formats a user's roles, as in `viewer, developer in web`.
 pub(crate) fn text(roles: &v1::Roles) -> String {
     let in_projects = roles.projects.iter().map(|(project, role)| format!("{role} in {project}"));
-    known(&known(&roles.global).into_iter().chain(in_projects).collect::<Vec<_>>().join(", "))
+    non_empty(&non_empty(&roles.global).into_iter().chain(in_projects).collect::<Vec<_>>().join(", "))
         .unwrap_or_else(|| "-".into())
 }

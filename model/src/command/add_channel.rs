@@ -6,7 +6,7 @@ use crate::channel::{
     CHANNELS_MAX, CHANNELS_PER_PERSON_MAX, ChannelRecord, Cursor, Destination, Preferences, Progress,
 };
 use crate::cluster::SecretBytes;
-use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
 use crate::id::{EventId, UserName};
 use crate::identity::Actor;
 use crate::query::known_project;
@@ -32,7 +32,7 @@ pub struct AddChannel {
 impl CommandHandler for AddChannel {
     const NAME: &'static str = "add_channel";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     /// The hash leaves out the secrets, because `cluster export` shows it and a short secret could be guessed from it.
     fn payload_hash(&self) -> Option<[u8; 32]> {
@@ -62,7 +62,7 @@ impl CommandHandler for AddChannel {
             Some(old) if self.replace => {
                 let kept = Progress {
                     failure: None,
-                    heard: String::new(),
+                    last_answer_id: String::new(),
                     answers_failure: None,
                     ..old.progress.clone()
                 };

@@ -4,7 +4,7 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::id::ProjectName;
 use crate::inbox::{ALLOW, DENY, POLICIES_MAX, PolicyRecord};
@@ -29,7 +29,7 @@ pub struct AddPolicy {
 impl CommandHandler for AddPolicy {
     const NAME: &'static str = "add_policy";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::audit::Arguments;
 use crate::bearer::{Bearer, BearerKind, DEVICE_MS, id_of};
-use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::identity::{KeyRecord, SpkiHash};
 use crate::reply::{Code, Rejected};
@@ -24,7 +24,7 @@ pub struct AdmitDevice {
 impl CommandHandler for AdmitDevice {
     const NAME: &'static str = "admit_device";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)

@@ -3,7 +3,7 @@
 //! epoch is one start of a runner.
 
 use crate::audit::Arguments;
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, VERSION_6, Senders, Success};
 use crate::event::EventKind;
 use crate::limits::check_spec;
 use crate::reply::Reply;
@@ -20,7 +20,7 @@ pub struct AdoptSession {
 impl CommandHandler for AdoptSession {
     const NAME: &'static str = "adopt_session";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn audit_arguments(&self, audit: &mut Arguments) {
@@ -30,13 +30,13 @@ impl CommandHandler for AdoptSession {
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         check_spec(tx.state(), &self.session.spec)?;
         let found = SessionRecord { summary: self.session.summary.truncated(), ..self.session.clone() };
-        let epoch = |session: &SessionRecord| session.joint.map(|joint| joint.epoch);
+        let epoch = |session: &SessionRecord| session.resume_point.map(|joint| joint.epoch);
         let session = match tx.state().session(found.id) {
             None => SessionRecord { active_at: tx.now(), ..found },
             // The row is outdated because it comes from a backup. If a runner currently runs the session, keep that runner (rule S1).
             Some(row) if !row.deleted && epoch(row) < epoch(&found) => {
                 let runner = row.owner(tx.state()).map(|owner| owner.id).or(found.runner);
-                SessionRecord { runner, joint: found.joint, summary: found.summary, ..row.clone() }
+                SessionRecord { runner, resume_point: found.resume_point, summary: found.summary, ..row.clone() }
             }
             Some(_) => return Ok(Success::done(Reply::Done)),
         };

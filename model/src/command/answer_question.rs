@@ -4,10 +4,10 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::inbox::{
-    ALLOW, ALWAYS, Answer, Asked, DENY, OPTIONS, QUESTION_BYTES_MAX, TERMINAL, not_found, truncate_to,
+    ALLOW, ALWAYS, Answer, QuestionContent, DENY, OPTIONS, QUESTION_BYTES_MAX, TERMINAL, not_found, truncate_to,
 };
 use crate::reply::{Code, Rejected, Reply};
 use crate::tx::Tx;
@@ -28,7 +28,7 @@ pub struct AnswerQuestion {
 impl CommandHandler for AnswerQuestion {
     const NAME: &'static str = "answer_question";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
@@ -77,7 +77,7 @@ impl CommandHandler for AnswerQuestion {
 }
 
 impl AnswerQuestion {
-    fn choice_among(&self, asked: &Asked) -> Result<String, Rejected> {
+    fn choice_among(&self, asked: &QuestionContent) -> Result<String, Rejected> {
         if self.text.len() > QUESTION_BYTES_MAX || self.text.contains('\0') {
             let message = format!("the text has over {QUESTION_BYTES_MAX} bytes, or a zero byte");
             return Err(Rejected::bad_argument(

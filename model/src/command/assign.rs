@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, VERSION_6, Senders, Success};
 use crate::event::EventKind;
 use crate::fit::{Need, fits_nowhere, misfit};
 use crate::id::{Epoch, HostId, ProjectName, RunnerId};
@@ -99,7 +99,7 @@ fn record_served_at(tx: &mut Tx<'_>, project: &ProjectName) {
     if let Some(project) = tx
         .state()
         .project(project)
-        .filter(|project| project.served_at != served_at && tx.state().is_at(REVISED_SINCE))
+        .filter(|project| project.served_at != served_at && tx.state().is_at(VERSION_6))
     {
         tx.put(ProjectRecord { served_at, ..project.clone() }.into());
     }
@@ -124,14 +124,14 @@ fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
     if runner.queued.index == tx.position.index {
         return Err("it became pending in this entry".into());
     }
-    if runner.backs_off(tx.now()).is_some() {
+    if runner.backoff_until(tx.now()).is_some() {
         return Err(RESTART_BACKOFF.into());
     }
     if parking::waits_for_budget(state, runner) {
         return Err("it is parked for a budget".into());
     }
     // After a restore, the runner may still be running on a host that has not yet sent its list of runners (rule P30).
-    if state.may_live_unlisted(runner) {
+    if state.may_run_on_unlisted_host(runner) {
         return Err("hosts that may have it have not reported since the recovery".into());
     }
     if Usage::of(state).excess(&runner.project, &runner.spec, 1).is_some() {
@@ -176,7 +176,7 @@ fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
 /// Finds a pending runner of the project that can lend its quota place to another, because it cannot start anyway: it fits no host, or
 /// needs more than an entire quota. The lender stays ahead of the other waiting runners, so it gets the next free quota place.
 fn lender(state: &State, project: &ProjectName) -> Option<RunnerRecord> {
-    if !state.is_at(REVISED_SINCE) {
+    if !state.is_at(VERSION_6) {
         return None;
     }
     let queued = |runner: &&RunnerRecord| runner.state == RunnerState::Pending && runner.admitted;
@@ -301,7 +301,7 @@ mod tests {
 
     #[test]
     fn a_runner_that_fits_no_host_lends_its_quota_place() {
-        for (version, lent) in [(5, false), (REVISED_SINCE, true)] {
+        for (version, lent) in [(5, false), (VERSION_6, true)] {
             let mut lab = crate::lab::founded_at(version);
             let host = lab.host("a", 4);
             lab.create_project("web", 1).unwrap();

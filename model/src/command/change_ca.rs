@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::raise_incarnation::revoke_unused_tokens;
 use crate::cluster::{ClusterRecord, FormerCa, SecretBytes};
-use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
 use crate::event::EventKind;
 use crate::reply::{Rejected, Reply};
 use crate::row::Row;
@@ -29,7 +29,7 @@ pub struct ChangeCa {
 impl CommandHandler for ChangeCa {
     const NAME: &'static str = "change_ca";
     const ALLOWED_SENDERS: Senders = Senders::System;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
     const NEEDS_TERM: bool = true;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
@@ -63,7 +63,7 @@ impl CommandHandler for ChangeCa {
 
 /// Records that the current CA's key is known outside the cluster.
 pub(super) fn mark_ca_exposed(tx: &mut Tx<'_>) {
-    let Some(cluster) = tx.state().cluster().filter(|cluster| cluster.version >= REVISED_SINCE) else {
+    let Some(cluster) = tx.state().cluster().filter(|cluster| cluster.version >= VERSION_6) else {
         return;
     };
     let cluster = ClusterRecord { ca_lost_at: tx.position.index, ..cluster.clone() };
@@ -75,12 +75,12 @@ mod tests {
     use super::*;
     use crate::command::{CutKeys, Finalize, Joiner, RemoveNode};
     use crate::lab::{Lab, founded_at};
-    use crate::{Actor, COMMAND_VERSION, Code, Command, NodeAddresses, NodeId, Role};
+    use crate::{Actor, NEWEST_CLUSTER_VERSION, Code, Command, NodeAddresses, NodeId, Role};
 
     fn join(lab: &mut Lab) -> NodeId {
         let token = lab.token(Role::Node);
         let addresses = NodeAddresses::default();
-        let joiner = Joiner::Node { addresses, version: "1".into(), max_version: COMMAND_VERSION };
+        let joiner = Joiner::Node { addresses, version: "1".into(), max_version: NEWEST_CLUSTER_VERSION };
         let redeem = lab.redeem_command(token, joiner);
         match lab.as_node(Command::RedeemToken(redeem)).unwrap() {
             Reply::Redeemed { name, .. } => name.parse().unwrap(),
@@ -149,12 +149,12 @@ mod tests {
 
     #[test]
     fn p22_removals_before_version_6_change_the_ca_after_finalize() {
-        let mut lab = founded_at(REVISED_SINCE - 1);
+        let mut lab = founded_at(VERSION_6 - 1);
         let second = join(&mut lab);
         remove(&mut lab, second);
         assert_eq!(lost_at(&lab), 0);
         assert_eq!(change(&mut lab, 0, 9).unwrap_err().code, Code::NotFinalized);
-        lab.user(Command::Finalize(Finalize { version: REVISED_SINCE })).unwrap();
+        lab.user(Command::Finalize(Finalize { version: VERSION_6 })).unwrap();
         let lost = lost_at(&lab);
         change(&mut lab, lost, 9).unwrap();
     }

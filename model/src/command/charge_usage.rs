@@ -2,7 +2,7 @@
 //! more budget (rules S9, S10 in docs/protocol.md). It stops or parks a session that has exceeded a budget. A parked session has released
 //! its host, and resumes later.
 
-use crate::command::{CommandHandler, CommandResult, Kill, REVISED_SINCE, Selector, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, Kill, VERSION_6, Selector, Senders, Success};
 use crate::event::EventKind;
 use crate::id::HostId;
 use crate::identity::Actor;
@@ -22,7 +22,7 @@ pub struct ChargeUsage {
 impl CommandHandler for ChargeUsage {
     const NAME: &'static str = "charge_usage";
     const ALLOWED_SENDERS: Senders = Senders::Custom;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn is_allowed_for(&self, actor: &Actor) -> bool {
         *actor == Actor::Host(self.host)

@@ -8,7 +8,7 @@
 //! processes is left.
 
 use super::fence_host::check_runner_count;
-use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
 use crate::host::HostRecord;
 use crate::id::{Epoch, HostId};
 use crate::lease::{
@@ -61,7 +61,7 @@ impl CommandHandler for ConfirmReboot {
 
 impl ConfirmReboot {
     fn is_waited_for(&self, tx: &Tx<'_>, host: &HostRecord) -> bool {
-        if tx.state().is_at(REVISED_SINCE) {
+        if tx.state().is_at(VERSION_6) {
             return earlier_boots(tx.state(), host).contains(&self.host_epoch);
         }
         host.rebooted.is_some_and(|reboot| reboot.old == self.host_epoch)

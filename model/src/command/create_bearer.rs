@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::audit::Arguments;
 use crate::bearer::{Bearer, BearerKind, DEVICES_MAX, LINK_MS, TOKEN_MS_DEFAULT, TOKEN_MS_MAX, id_of};
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::id::{NAME_BYTES_MAX, UserName};
 use crate::identity::{Actor, KeyRecord, SpkiHash, UserRecord};
@@ -33,7 +33,7 @@ pub struct CreateBearer {
 impl CommandHandler for CreateBearer {
     const NAME: &'static str = "create_bearer";
     const ALLOWED_SENDERS: Senders = Senders::Custom;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn is_allowed_for(&self, actor: &Actor) -> bool {

@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::id::ProjectName;
 use crate::limits::{PROJECTS_MAX, check_command, check_path, truncate_text};
@@ -88,7 +88,7 @@ impl CommandHandler for CreateProject {
             file: None,
             // Nodes of the first release would drop this field, so it is stored only from cluster version 6 on (rule P22 in
             // docs/protocol.md).
-            agent: if tx.state().is_at(REVISED_SINCE) { truncate_text(&self.agent) } else { String::new() },
+            agent: if tx.state().is_at(VERSION_6) { truncate_text(&self.agent) } else { String::new() },
         }));
         tx.project_event(EventKind::ProjectCreated, &self.name, "");
         Ok(Success::project(self.name.clone()))

@@ -2,7 +2,7 @@
 
 use crate::audit::Arguments;
 use crate::command::{
-    BacklogRefusal, CommandHandler, CommandResult, Launch, REVISED_SINCE, Senders, Success, hash,
+    BacklogRefusal, CommandHandler, CommandResult, Launch, VERSION_6, Senders, Success, hash,
 };
 use crate::event::EventKind;
 use crate::id::ProjectName;
@@ -28,7 +28,7 @@ pub struct CreateSchedule {
 impl CommandHandler for CreateSchedule {
     const NAME: &'static str = "create_schedule";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     /// The hash leaves out `first_at`, because a retry computes it anew.

@@ -4,7 +4,7 @@
 
 use super::RemoveHost;
 use super::change_ca::mark_ca_exposed;
-use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
 use crate::event::EventKind;
 use crate::host::HostState;
 use crate::id::HostId;
@@ -63,7 +63,7 @@ fn row_for_unknown_key(tx: &Tx<'_>, spki: SpkiHash, identity: &Actor) -> Option<
     let known = match identity {
         Actor::System => false,
         Actor::Node(id) => state.node(*id).is_some(),
-        Actor::Host(id) => state.is_at(REVISED_SINCE) || state.host(*id).is_some(),
+        Actor::Host(id) => state.is_at(VERSION_6) || state.host(*id).is_some(),
         Actor::User(name) => state.user(name).is_some(),
     };
     let registered_at = tx.now();

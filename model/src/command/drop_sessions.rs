@@ -3,7 +3,7 @@
 
 use uuid::Uuid;
 
-use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
 use crate::reply::Reply;
 use crate::row::RowKey;
 use crate::session::SessionRecord;
@@ -25,8 +25,7 @@ pub struct DropSessions {
 impl DropSessions {
     /// Whether the session has had no runner for thirty days, and its row can be rebuilt from the store.
     #[must_use]
-    // RENAME: is_long_unused
-    pub fn has_rested(session: &SessionRecord, state: &State) -> bool {
+    pub fn is_long_unused(session: &SessionRecord, state: &State) -> bool {
         !session.deleted
             && session.active_at < state.clock().age.minus(UNUSED_MS)
             && session.owner(state).is_none()
@@ -37,13 +36,13 @@ impl DropSessions {
 impl CommandHandler for DropSessions {
     const NAME: &'static str = "drop_sessions";
     const ALLOWED_SENDERS: Senders = Senders::System;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let state = tx.state();
         let row = |id: &Uuid| state.session(*id);
         let deleted = self.deleted.iter().filter_map(row).filter(|session| session.deleted);
-        let rested = self.rested.iter().filter_map(row).filter(|session| Self::has_rested(session, state));
+        let rested = self.rested.iter().filter_map(row).filter(|session| Self::is_long_unused(session, state));
         let gone: Vec<Uuid> = deleted.chain(rested).map(|session| session.id).collect();
         gone.into_iter().for_each(|id| tx.remove(RowKey::Session(id)));
         Ok(Success::done(Reply::Done))

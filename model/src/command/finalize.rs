@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::change_ca::mark_ca_exposed;
 use crate::audit::Arguments;
 use crate::cluster::ClusterRecord;
-use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
 use crate::end::version_5;
 use crate::event::EventKind;
 use crate::reply::{Code, Rejected, Reply};
@@ -47,14 +47,14 @@ impl CommandHandler for Finalize {
             ));
         }
         self.check_members(tx)?;
-        if present < REVISED_SINCE && wanted >= REVISED_SINCE {
+        if present < VERSION_6 && wanted >= VERSION_6 {
             version_5::migrate_to_version_6(tx);
         }
         if wanted > present {
             tx.event(EventKind::ClusterFinalized, &format!("version {present} -> {wanted}"));
             tx.put(Row::Cluster(Arc::new(ClusterRecord { version: wanted, ..cluster })));
         }
-        if present < REVISED_SINCE && tx.state().nodes().any(|node| node.removed) {
+        if present < VERSION_6 && tx.state().nodes().any(|node| node.removed) {
             mark_ca_exposed(tx);
         }
         Ok(Success::done(Reply::Done))
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
     use crate::command::{FIRST_RELEASE, Joiner, NoteForgotten, SetNodeAddress};
     use crate::lab::{Lab, founded_at};
-    use crate::{COMMAND_VERSION, Command, NodeAddresses, NodeId, Role};
+    use crate::{NEWEST_CLUSTER_VERSION, Command, NodeAddresses, NodeId, Role};
 
     fn finalize(lab: &mut Lab, version: u32) -> Result<Reply, Rejected> {
         lab.user(Command::Finalize(Finalize { version }))
@@ -117,15 +117,15 @@ mod tests {
     fn p22_it_takes_every_member_and_is_never_taken_back() {
         let mut lab = founded_at(FIRST_RELEASE);
         join(&mut lab, FIRST_RELEASE).unwrap();
-        let refused = finalize(&mut lab, REVISED_SINCE).unwrap_err();
+        let refused = finalize(&mut lab, VERSION_6).unwrap_err();
         assert_eq!(refused.code, Code::VersionNotSupported);
         assert!(refused.message.contains("2 (at most 5)"), "{}", refused.message);
         lab.user(Command::RemoveNode(crate::command::RemoveNode { node: NodeId(2) })).unwrap();
-        finalize(&mut lab, REVISED_SINCE).unwrap();
-        finalize(&mut lab, REVISED_SINCE).unwrap();
+        finalize(&mut lab, VERSION_6).unwrap();
+        finalize(&mut lab, VERSION_6).unwrap();
         assert_eq!(lab.events_of(EventKind::ClusterFinalized), 1);
         assert_eq!(finalize(&mut lab, FIRST_RELEASE).unwrap_err().code, Code::BadArgument);
-        let newer = COMMAND_VERSION + 1;
+        let newer = NEWEST_CLUSTER_VERSION + 1;
         assert_eq!(finalize(&mut lab, newer).unwrap_err().code, Code::VersionNotSupported);
     }
 
@@ -133,11 +133,11 @@ mod tests {
     fn p22_a_program_that_is_too_old_neither_joins_nor_comes_back() {
         let mut lab = founded_at(FIRST_RELEASE);
         report_max_version(&mut lab, FIRST_RELEASE).unwrap();
-        report_max_version(&mut lab, REVISED_SINCE).unwrap();
-        finalize(&mut lab, REVISED_SINCE).unwrap();
+        report_max_version(&mut lab, VERSION_6).unwrap();
+        finalize(&mut lab, VERSION_6).unwrap();
         assert_eq!(join(&mut lab, FIRST_RELEASE).unwrap_err().code, Code::VersionTooOld);
         assert_eq!(report_max_version(&mut lab, FIRST_RELEASE).unwrap_err().code, Code::VersionTooOld);
-        join(&mut lab, REVISED_SINCE).unwrap();
+        join(&mut lab, VERSION_6).unwrap();
     }
 
     #[test]
@@ -145,7 +145,7 @@ mod tests {
         let mut lab = founded_at(FIRST_RELEASE);
         let note = Command::NoteForgotten(NoteForgotten { host: lab.fresh_host_id(), spki: [90; 32] });
         assert_eq!(lab.as_node(note.clone()).unwrap_err().code, Code::NotFinalized);
-        finalize(&mut lab, REVISED_SINCE).unwrap();
+        finalize(&mut lab, VERSION_6).unwrap();
         lab.as_node(note).unwrap();
     }
 

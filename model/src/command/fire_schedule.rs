@@ -1,7 +1,7 @@
 //! The replicated command `FireSchedule` launches the runners of a schedule. The leader proposes it when the schedule is due.
 
 use crate::command::{
-    BacklogRefusal, Command, CommandHandler, CommandResult, REVISED_SINCE, Senders, Success,
+    BacklogRefusal, Command, CommandHandler, CommandResult, VERSION_6, Senders, Success,
 };
 use crate::event::EventKind;
 use crate::id::RunnerId;
@@ -29,7 +29,7 @@ pub struct FireSchedule {
 impl CommandHandler for FireSchedule {
     const NAME: &'static str = "fire_schedule";
     const ALLOWED_SENDERS: Senders = Senders::System;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenNearlyFull;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {

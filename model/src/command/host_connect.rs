@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use super::host_reachable::with_maintenance_extension;
 use super::report::{ObserveResult, check_count, known_host, observe};
-use crate::command::{CommandHandler, CommandResult, Observation, REVISED_SINCE, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, Observation, VERSION_6, Senders, Success};
 use crate::event::EventKind;
 use crate::host::{HostFacts, HostLease, HostRecord, HostState, LeaseBound, Reboot};
 use crate::id::{Epoch, HostId, NodeId, ProjectName};
@@ -55,7 +55,7 @@ impl CommandHandler for HostConnect {
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let is_version_6 = tx.state().is_at(REVISED_SINCE);
+        let is_version_6 = tx.state().is_at(VERSION_6);
         self.check_length(is_version_6)?;
         self.check_texts()?;
         let host = known_host(tx, self.host)?;
@@ -178,7 +178,7 @@ impl HostConnect {
 
     fn apply_list(&self, tx: &mut Tx<'_>) -> Vec<ObservedKey> {
         let mut acknowledged = Vec::with_capacity(self.observations.len());
-        let mut unknown = tx.state().host(self.host).map_or(0, |host| host.strangers);
+        let mut unknown = tx.state().host(self.host).map_or(0, |host| host.unknown_runners);
         for observation in &self.observations {
             adopt_newer(tx, self.host, observation);
             if observe(tx, self.host, observation) == ObserveResult::UnknownRunner
@@ -188,8 +188,8 @@ impl HostConnect {
             }
             acknowledged.push(observation.key());
         }
-        if let Some(host) = tx.state().host(self.host).filter(|host| host.strangers != unknown).cloned() {
-            tx.put_host(HostRecord { strangers: unknown, ..host });
+        if let Some(host) = tx.state().host(self.host).filter(|host| host.unknown_runners != unknown).cloned() {
+            tx.put_host(HostRecord { unknown_runners: unknown, ..host });
         }
         acknowledged
     }
@@ -228,7 +228,7 @@ fn new_host_epoch(tx: &Tx<'_>, host: HostRecord, rebooted: bool) -> HostRecord {
         () => host.lease.bound,
     };
     let kept = if fresh && !host.unlisted { 0 } else { host.lease.widened_ms };
-    let widened_ms = kept.max(cluster.map_or(0, |cluster| cluster.widening(tx.now())));
+    let widened_ms = kept.max(cluster.map_or(0, |cluster| cluster.maintenance_extension_ms(tx.now())));
     let ttl_ms = cluster.map_or(host.lease.ttl_ms, |cluster| cluster.lease.ttl_ms);
     let at = tx.epoch();
     let old = host.host_epoch.or(host.fenced);
@@ -285,7 +285,7 @@ fn adopt_newer(tx: &mut Tx<'_>, host: HostId, observation: &Observation) {
     if !newer || observation.epoch.incarnation >= tx.epoch().incarnation || ended_on_both || outdated {
         return;
     }
-    let is_version_6 = state.is_at(REVISED_SINCE);
+    let is_version_6 = state.is_at(VERSION_6);
     // Another host has listed this runner since the recovery, so it is alive there and stays there.
     let elsewhere = runner.host != Some(host.id) && runner.state.is_placed() && runner.lost.is_none();
     if is_version_6 && elsewhere {
@@ -388,7 +388,7 @@ fn record_orphan(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> bo
     tx.runner_event(EventKind::SystemAlert, &runner, "a host has a runner that the cluster does not know");
     tx.put_runner(runner);
     // Clusters before version 6 do not count unknown runners (rule P22).
-    tx.state().is_at(REVISED_SINCE)
+    tx.state().is_at(VERSION_6)
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! is fenced. A fence declares the runners of a silent host dead.
 
 use super::host_unreachable::host_with_epoch;
-use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
 use crate::event::EventKind;
 use crate::host::{HostLease, HostRecord, HostState};
 use crate::id::{Epoch, HostId};
@@ -43,10 +43,10 @@ impl CommandHandler for HostReachable {
 /// Adds the extension of a current cluster maintenance to the lease of a host that has become reachable (rule P13). This is not done
 /// earlier, because the host received no extension while it was silent, and its fence must not be delayed.
 pub(super) fn with_maintenance_extension(tx: &Tx<'_>, lease: HostLease) -> HostLease {
-    if !tx.state().is_at(REVISED_SINCE) {
+    if !tx.state().is_at(VERSION_6) {
         return lease;
     }
-    let widening = tx.state().cluster().map_or(0, |cluster| cluster.widening(tx.now()));
+    let widening = tx.state().cluster().map_or(0, |cluster| cluster.maintenance_extension_ms(tx.now()));
     HostLease { widened_ms: lease.widened_ms.max(widening), ..lease }
 }
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::finalize::check_new_enough;
-use crate::cluster::{ClockRecord, ClusterRecord, LeaseNumbers, NodeAddresses, NodeRecord, SecretBytes};
+use crate::cluster::{ClockRecord, ClusterRecord, LeaseSettings, NodeAddresses, NodeRecord, SecretBytes};
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::id::{ClusterId, Incarnation, NodeId, TokenId, UserName};
@@ -20,7 +20,7 @@ use crate::tx::Tx;
 pub struct InitCluster {
     pub cluster: ClusterId,
     pub nonce: [u8; 16],
-    pub lease: LeaseNumbers,
+    pub lease: LeaseSettings,
     pub ca_cert_der: Vec<u8>,
     pub ca_key_der: SecretBytes,
     pub node: NodeId,
@@ -64,7 +64,7 @@ impl CommandHandler for InitCluster {
             ca_lost_at: 0,
             has_store: false,
             resources: Default::default(),
-            began_with_roles: self.version >= crate::REVISED_SINCE,
+            began_with_roles: self.version >= crate::VERSION_6,
             quotas: Default::default(),
             configured_quotas: String::new(),
         })));

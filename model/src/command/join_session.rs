@@ -3,10 +3,10 @@
 
 use uuid::Uuid;
 
-use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
 use crate::id::Epoch;
 use crate::reply::{Code, Rejected, Reply};
-use crate::session::{Joint, Point, known_session};
+use crate::session::{ResumePoint, Point, known_session};
 use crate::tx::Tx;
 
 /// Sets the resume point. Only the first command for an epoch has an effect.
@@ -21,7 +21,7 @@ pub struct JoinSession {
 impl CommandHandler for JoinSession {
     const NAME: &'static str = "join_session";
     const ALLOWED_SENDERS: Senders = Senders::Nodes;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let mut session = known_session(tx.state(), self.session)?.clone();
@@ -29,9 +29,9 @@ impl CommandHandler for JoinSession {
         let Some(host) = owner.and_then(|owner| owner.host) else {
             return Err(Rejected::new(Code::Fenced, format!("epoch {} is over", self.epoch), ""));
         };
-        if session.joint.is_none_or(|joint| joint.epoch != self.epoch) {
-            session.joint = Some(Joint { epoch: self.epoch, host, after: self.after, at: tx.now() });
-            session.wish = None;
+        if session.resume_point.is_none_or(|joint| joint.epoch != self.epoch) {
+            session.resume_point = Some(ResumePoint { epoch: self.epoch, host, after: self.after, at: tx.now() });
+            session.requested_host = None;
             session.summary.closed = false;
             session.summary.activity = "starting".into();
             session.summary.detail.clear();

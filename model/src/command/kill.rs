@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
 use crate::end::version_5;
 use crate::id::ProjectName;
 use crate::lifecycle::{AfterStop, CLOSED_WHILE_LOST, End, KILLED, ask_to_stop, end_epoch};
@@ -110,7 +110,7 @@ impl Kill {
     }
 
     fn stop(&self, tx: &mut Tx<'_>, runner: RunnerRecord) {
-        if !tx.state().is_at(REVISED_SINCE) {
+        if !tx.state().is_at(VERSION_6) {
             return version_5::kill(tx, runner, self.force);
         }
         let ended = |state, reason: &str, settled| End { state, exit: None, reason: reason.into(), settled };
@@ -148,7 +148,7 @@ fn collect_killable<'a>(
     state: &State,
     runners: impl Iterator<Item = &'a RunnerRecord>,
 ) -> Result<Vec<RunnerRecord>, Rejected> {
-    let max = if state.is_at(REVISED_SINCE) { KILLED_MAX } else { usize::MAX };
+    let max = if state.is_at(VERSION_6) { KILLED_MAX } else { usize::MAX };
     let mut runners = runners.filter(|runner| is_killable(runner));
     let some: Vec<_> = runners.by_ref().take(max).collect();
     if runners.next().is_some() {

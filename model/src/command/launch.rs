@@ -10,7 +10,7 @@ use std::sync::Arc;
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::fit::{Need, fits_nowhere};
 use crate::host::Fence;
@@ -153,7 +153,7 @@ impl Launch {
         spec.isolation = spec.isolation.max(project.isolation);
         // Nodes of the first release would drop these fields, so they are stored only from cluster version 6 on (rule P22 in
         // docs/protocol.md).
-        if !tx.state().is_at(REVISED_SINCE) {
+        if !tx.state().is_at(VERSION_6) {
             (spec.rows, spec.cols, spec.session) = (0, 0, None);
             spec.isolation = crate::Isolation::Process;
         }
@@ -330,7 +330,7 @@ impl Launch {
 
 /// For `--no-queue`: checks that every runner finds a host with enough of each resource, after those already queued.
 fn check_all_fit(tx: &Tx<'_>, need: &Need<'_>, wanted: usize) -> Result<(), Rejected> {
-    if !tx.state().is_at(REVISED_SINCE) {
+    if !tx.state().is_at(VERSION_6) {
         return Ok(());
     }
     let places = count_fitting_after_queue(tx.state(), need, wanted);
@@ -386,7 +386,7 @@ mod tests {
 
     #[test]
     fn p22_the_terminal_size_is_stored_from_version_6_on_and_not_hashed() {
-        for (version, kept) in [(crate::command::FIRST_RELEASE, (0, 0)), (REVISED_SINCE, (24, 80))] {
+        for (version, kept) in [(crate::command::FIRST_RELEASE, (0, 0)), (VERSION_6, (24, 80))] {
             let mut lab = crate::lab::founded_at(version);
             lab.create_project("web", 9).unwrap();
             launch(&mut lab, |launch| {

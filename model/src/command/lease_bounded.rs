@@ -41,7 +41,7 @@ impl CommandHandler for LeaseBounded {
             return Err(Rejected::new(Code::Fenced, message, "the leader looks again by itself"));
         }
         // While maintenance lasts the host keeps getting extended leases, so the extension stays.
-        let widened_ms = tx.state().cluster().map_or(0, |cluster| cluster.widening(tx.now()));
+        let widened_ms = tx.state().cluster().map_or(0, |cluster| cluster.maintenance_extension_ms(tx.now()));
         let widened_ms = if widened_ms > 0 { host.lease.widened_ms.max(widened_ms) } else { 0 };
         let lease = HostLease { bound: LeaseBound::Bounded, widened_ms, ..host.lease };
         if lease != host.lease {

@@ -31,7 +31,7 @@ mod drop_sessions;
 mod fence_host;
 mod finalize;
 mod fire_schedule;
-mod forgo_list;
+mod stop_waiting_for_host;
 mod host_connect;
 mod host_reachable;
 mod host_unreachable;
@@ -313,7 +313,7 @@ commands! {
     fence_host::FenceHost,
     lease_bounded::LeaseBounded,
     confirm_reboot::ConfirmReboot,
-    forgo_list::ForgoList,
+    stop_waiting_for_host::StopWaitingForHost,
     declare_runner_dead::DeclareRunnerDead,
     declare_host_dead::DeclareHostDead,
     drain_host::DrainHost,
@@ -362,16 +362,14 @@ pub(crate) use reserve_node::is_reserved;
 pub use trim::{ENDED_KEPT, EventRetention};
 
 /// The newest cluster version that this program applies (rule P22).
-// RENAME: NEWEST_CLUSTER_VERSION
-pub const COMMAND_VERSION: u32 = 6;
+pub const NEWEST_CLUSTER_VERSION: u32 = 6;
 
 /// The cluster version of the first release: nothing older was ever stored.
 pub const FIRST_RELEASE: u32 = 5;
 
 /// The cluster version that fixes bugs of the first release. Until an operator raises a cluster to it, commands keep their old behaviour,
 /// so that nodes of both releases apply entries identically.
-// RENAME: VERSION_6
-pub const REVISED_SINCE: u32 = 6;
+pub const VERSION_6: u32 = 6;
 
 /// The most entries per batch, so that the rows of one log entry make a database write of moderate size.
 pub const BATCH_MAX: usize = 1024;

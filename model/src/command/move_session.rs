@@ -7,7 +7,7 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use crate::audit::Arguments;
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::lifecycle::{AfterStop, ask_to_stop};
 use crate::query::resolve_host;
@@ -27,7 +27,7 @@ pub struct MoveSession {
 impl CommandHandler for MoveSession {
     const NAME: &'static str = "move_session";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenNearlyFull;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
@@ -59,9 +59,9 @@ impl CommandHandler for MoveSession {
             return Ok(Success::done(Reply::Done));
         }
         owner::check_fits(state, &session, &runner.spec, host)?;
-        session.wish = Some(host.id);
+        session.requested_host = Some(host.id);
         if runner.pinned.is_some() {
-            runner.pinned = session.wish;
+            runner.pinned = session.requested_host;
             Arc::make_mut(&mut runner.spec).host = host.name.to_string();
             session.spec = Arc::clone(&runner.spec);
             tx.put_runner(runner.clone());

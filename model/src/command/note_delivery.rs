@@ -2,7 +2,7 @@
 //! person's way of being notified, such as a webhook or an e-mail address.
 
 use crate::channel::{Cursor, Failure};
-use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
 use crate::reply::Reply;
 use crate::tx::Tx;
 
@@ -21,7 +21,7 @@ pub struct NoteDelivery {
 impl CommandHandler for NoteDelivery {
     const NAME: &'static str = "note_delivery";
     const ALLOWED_SENDERS: Senders = Senders::System;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
     const NEEDS_TERM: bool = true;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {

@@ -2,7 +2,7 @@
 //! (rule P30 in docs/protocol.md). A node proposes it when an unknown host presents a certificate of this cluster. A key is identified by
 //! the hash of its SubjectPublicKeyInfo (`spki`).
 
-use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
 use crate::event::EventKind;
 use crate::host::HostRecord;
 use crate::id::{HostId, HostName, IdError};
@@ -23,7 +23,7 @@ pub struct NoteForgotten {
 impl CommandHandler for NoteForgotten {
     const NAME: &'static str = "note_forgotten";
     const ALLOWED_SENDERS: Senders = Senders::Nodes;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         // The proposing node may have lagged behind, and the host may be known after all.
@@ -60,7 +60,7 @@ mod tests {
     use crate::lab::{HOLD_WAITED, Lab, founded_at};
     use crate::limits::FORGOTTEN_MAX;
     use crate::query::{Admission, admission};
-    use crate::{Actor, Code, Command, Epoch, OnDisconnect, REVISED_SINCE, Role, RunnerId, RunnerState};
+    use crate::{Actor, Code, Command, Epoch, OnDisconnect, VERSION_6, Role, RunnerId, RunnerState};
 
     const KEY: SpkiHash = [90; 32];
 
@@ -164,7 +164,7 @@ mod tests {
 
     #[test]
     fn p22_the_command_needs_version_6() {
-        let mut lab = founded_at(REVISED_SINCE - 1);
+        let mut lab = founded_at(VERSION_6 - 1);
         raise(&mut lab);
         let host = lab.fresh_host_id();
         assert_eq!(note(&mut lab, host, KEY).unwrap_err().code, Code::NotFinalized);

@@ -2,7 +2,7 @@
 //! notification channel, such as ntfy.
 
 use crate::channel::Failure;
-use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
 use crate::limits::truncate_text;
 use crate::reply::Reply;
 use crate::tx::Tx;
@@ -12,8 +12,7 @@ use crate::tx::Tx;
 pub struct NoteListening {
     pub channel: String,
     /// The service's id of the last answer that the leader acted on. `None` leaves it unchanged.
-    // RENAME: last_answer_id
-    pub heard: Option<String>,
+    pub last_answer_id: Option<String>,
     /// Why fetching from the service fails; empty = it works.
     pub failure: String,
 }
@@ -21,14 +20,14 @@ pub struct NoteListening {
 impl CommandHandler for NoteListening {
     const NAME: &'static str = "note_listening";
     const ALLOWED_SENDERS: Senders = Senders::System;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
     const NEEDS_TERM: bool = true;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         if let Some(mut row) = tx.state().channel(&self.channel).cloned() {
             let progress = &mut row.progress;
-            if let Some(answer_id) = &self.heard {
-                progress.heard = truncate_text(answer_id);
+            if let Some(answer_id) = &self.last_answer_id {
+                progress.last_answer_id = truncate_text(answer_id);
             }
             progress.answers_failure =
                 Failure::after(progress.answers_failure.as_ref(), &self.failure, tx.now());

@@ -1,7 +1,7 @@
 //! The replicated command `NotePressure`, with which a host reports that it is short of memory, or no longer is. It gets no new runners
 //! meanwhile.
 
-use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
 use crate::event::EventKind;
 use crate::host::HostRecord;
 use crate::id::HostId;
@@ -19,7 +19,7 @@ pub struct NotePressure {
 impl CommandHandler for NotePressure {
     const NAME: &'static str = "note_pressure";
     const ALLOWED_SENDERS: Senders = Senders::Custom;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn is_allowed_for(&self, actor: &Actor) -> bool {
         *actor == Actor::Host(self.host)

@@ -1,6 +1,6 @@
 //! The replicated command `NotePrograms`, with which a connected host reports that an agent program was installed or removed.
 
-use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
 use crate::id::{HostId, NAME_BYTES_MAX};
 use crate::identity::Actor;
 use crate::reply::Reply;
@@ -19,7 +19,7 @@ pub struct NotePrograms {
 impl CommandHandler for NotePrograms {
     const NAME: &'static str = "note_programs";
     const ALLOWED_SENDERS: Senders = Senders::Custom;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn is_allowed_for(&self, actor: &Actor) -> bool {
         *actor == Actor::Host(self.host)

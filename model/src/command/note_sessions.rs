@@ -4,7 +4,7 @@
 
 use uuid::Uuid;
 
-use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
 use crate::event::EventKind;
 use crate::id::{Epoch, HostId};
 use crate::identity::Actor;
@@ -30,7 +30,7 @@ pub struct NoteSessions {
 impl CommandHandler for NoteSessions {
     const NAME: &'static str = "note_sessions";
     const ALLOWED_SENDERS: Senders = Senders::Custom;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn is_allowed_for(&self, actor: &Actor) -> bool {
         *actor == Actor::Host(self.host)
@@ -45,9 +45,9 @@ impl CommandHandler for NoteSessions {
 impl NoteSessions {
     fn apply_note(&self, tx: &mut Tx<'_>, note: &SessionNote) {
         let Ok(mut session) = known_session(tx.state(), note.session).cloned() else { return };
-        let Some(joint) = session.joint else { return };
+        let Some(joint) = session.resume_point else { return };
         if note.epoch < joint.epoch {
-            session.summary.apart = true;
+            session.summary.has_side_data = true;
             return tx.put(session.into());
         }
         let reported = note.summary.truncated();
@@ -60,7 +60,7 @@ impl NoteSessions {
                 ..session.summary.clone()
             }
         } else {
-            Summary { apart: session.summary.apart || reported.apart, ..reported }
+            Summary { has_side_data: session.summary.has_side_data || reported.has_side_data, ..reported }
         };
         if (note.epoch, self.host) != (joint.epoch, joint.host) || summary == session.summary {
             return;

@@ -5,13 +5,13 @@
 use uuid::Uuid;
 
 use crate::command::{
-    AnswerQuestion, Command, CommandHandler, CommandResult, REVISED_SINCE, Senders, Success,
+    AnswerQuestion, Command, CommandHandler, CommandResult, VERSION_6, Senders, Success,
 };
 use crate::event::EventKind;
 use crate::id::{Epoch, HostId};
 use crate::identity::Actor;
 use crate::inbox::{
-    ALLOW, Answer, Asked, DENY, PENDING_MAX, PENDING_OF_SESSION_MAX, POLICY, QUESTION_BYTES_MAX,
+    ALLOW, Answer, QuestionContent, DENY, PENDING_MAX, PENDING_OF_SESSION_MAX, POLICY, QUESTION_BYTES_MAX,
     QuestionRecord, matching_policy,
 };
 use crate::reply::{Code, Rejected, Reply};
@@ -25,7 +25,7 @@ pub struct OpenQuestion {
     pub session: Uuid,
     pub epoch: Epoch,
     pub id: String,
-    pub asked: Asked,
+    pub asked: QuestionContent,
     /// The command, path or URL that policies are matched against. With [`QUESTION_BYTES_MAX`] bytes or more it counts as truncated.
     pub subject: String,
 }
@@ -33,7 +33,7 @@ pub struct OpenQuestion {
 impl CommandHandler for OpenQuestion {
     const NAME: &'static str = "open_question";
     const ALLOWED_SENDERS: Senders = Senders::Custom;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn is_allowed_for(&self, actor: &Actor) -> bool {
         *actor == Actor::Host(self.host)

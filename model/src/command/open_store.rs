@@ -2,7 +2,7 @@
 //! Until then the nodes do no work for the store.
 
 use crate::cluster::ClusterRecord;
-use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
 use crate::reply::{Code, Rejected, Reply};
 use crate::tx::Tx;
 
@@ -14,7 +14,7 @@ pub struct OpenStore {}
 impl CommandHandler for OpenStore {
     const NAME: &'static str = "open_store";
     const ALLOWED_SENDERS: Senders = Senders::Nodes;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let Some(cluster) = tx.state().cluster().filter(|cluster| !cluster.has_store).cloned() else {

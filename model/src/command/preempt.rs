@@ -1,7 +1,7 @@
 //! The replicated command `Preempt` frees capacity on a host for a waiting runner by parking sessions there. A parked session has released
 //! its host, and resumes later. The scheduler chose the victims from an older state, so they are checked again.
 
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, VERSION_6, Senders, Success};
 use crate::id::{HostId, RunnerId};
 use crate::parking::{Parked, Reason, Victim, park};
 use crate::reply::{Code, Rejected, Reply};
@@ -20,7 +20,7 @@ pub struct Preempt {
 impl CommandHandler for Preempt {
     const NAME: &'static str = "preempt";
     const ALLOWED_SENDERS: Senders = Senders::System;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {

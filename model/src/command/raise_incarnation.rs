@@ -88,7 +88,7 @@ fn end_host_epochs(tx: &mut Tx<'_>) {
     let hosts: Vec<_> = tx.state().hosts().filter(present).cloned().collect();
     for host in hosts {
         let fenced = host.host_epoch.or(host.fenced);
-        let host = HostRecord { host_epoch: None, fenced, unlisted: true, strangers: 0, ..host };
+        let host = HostRecord { host_epoch: None, fenced, unlisted: true, unknown_runners: 0, ..host };
         // A host that has never connected is marked too, since it may have connected in the lost entries.
         if host.state == HostState::Joined { tx.put_host(host) } else { mark_unreachable(tx, host) }
     }

@@ -13,7 +13,7 @@ use super::init_cluster::register;
 use super::reserve_node::reserved;
 use super::set_node_address::{Reach, check_addresses, other_reach};
 use crate::cluster::{ClusterRecord, NodeAddresses, NodeRecord};
-use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
 use crate::event::EventKind;
 use crate::host::{HostRecord, HostState, Labels, SLOTS_DEFAULT};
 use crate::id::{HostId, HostName, NodeId, TokenId, UserName};
@@ -187,7 +187,7 @@ impl RedeemToken {
         let host = HostRecord { name: name.clone(), labels, slots, joined_at: now, since: now, ..host };
         tx.host_event(EventKind::HostJoined, &host, "");
         tx.put_host(host);
-        if tx.state().is_at(REVISED_SINCE) {
+        if tx.state().is_at(VERSION_6) {
             repin_runners(tx, id, &name);
         }
         update_sole_host_lease(tx);
@@ -314,7 +314,7 @@ mod tests {
     use crate::lab::Lab;
     use crate::limits::{USERS_MAX, USERS_MAX_BEFORE};
     use crate::token::TTL_MS_DEFAULT;
-    use crate::{COMMAND_VERSION, Command};
+    use crate::{NEWEST_CLUSTER_VERSION, Command};
 
     #[test]
     fn one_token_admits_one_key() {
@@ -354,7 +354,7 @@ mod tests {
 
     #[test]
     fn p22_more_users_may_join_once_the_version_says_so() {
-        for (version, bound) in [(5, USERS_MAX_BEFORE), (REVISED_SINCE, USERS_MAX)] {
+        for (version, bound) in [(5, USERS_MAX_BEFORE), (VERSION_6, USERS_MAX)] {
             assert_eq!(users_max(crate::lab::founded_at(version).state.cluster()), bound);
         }
     }
@@ -372,7 +372,7 @@ mod tests {
         assert_eq!(refused(&|r| r.secret_sha256 = [0; 32]), Code::TokenUnknown);
         assert_eq!(refused(&|r| r.token = "0000000000".parse().unwrap()), Code::TokenUnknown);
         let (addresses, version) = (NodeAddresses::default(), String::new());
-        let node = Joiner::Node { addresses, version, max_version: COMMAND_VERSION };
+        let node = Joiner::Node { addresses, version, max_version: NEWEST_CLUSTER_VERSION };
         assert_eq!(refused(&|r| r.joiner = node.clone()), Code::TokenRole);
         assert_eq!(refused(&|r| r.spki = [1; 32]), Code::IdTaken);
         lab.pass(TTL_MS_DEFAULT);
@@ -409,7 +409,7 @@ mod tests {
         let join = |lab: &mut Lab, raft: &str| {
             let token = lab.token(Role::Node);
             let addresses = NodeAddresses { raft: raft.into(), ..NodeAddresses::default() };
-            let joiner = Joiner::Node { addresses, version: "1".into(), max_version: COMMAND_VERSION };
+            let joiner = Joiner::Node { addresses, version: "1".into(), max_version: NEWEST_CLUSTER_VERSION };
             let redeem = lab.redeem_command(token, joiner);
             lab.as_node(Command::RedeemToken(redeem))
         };
@@ -419,7 +419,7 @@ mod tests {
                 node: NodeId(1),
                 addresses,
                 version: String::new(),
-                max_version: COMMAND_VERSION,
+                max_version: NEWEST_CLUSTER_VERSION,
             };
             lab.as_node(Command::SetNodeAddress(set))
         };
@@ -446,7 +446,7 @@ mod tests {
         for expected in ["2", "3"] {
             let token = lab.token(Role::Node);
             let addresses = NodeAddresses::default();
-            let joiner = Joiner::Node { addresses, version: "1".into(), max_version: COMMAND_VERSION };
+            let joiner = Joiner::Node { addresses, version: "1".into(), max_version: NEWEST_CLUSTER_VERSION };
             let redeem = lab.redeem_command(token, joiner);
             let reply = lab.as_node(Command::RedeemToken(redeem)).unwrap();
             assert!(matches!(reply, Reply::Redeemed { name, .. } if name == expected));

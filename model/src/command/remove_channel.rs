@@ -4,7 +4,7 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
 use crate::id::UserName;
 use crate::reply::Reply;
 use crate::row::RowKey;
@@ -20,7 +20,7 @@ pub struct RemoveChannel {
 impl CommandHandler for RemoveChannel {
     const NAME: &'static str = "remove_channel";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)

@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use super::init_cluster::register;
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
 use crate::end::version_5;
 use crate::event::EventKind;
 use crate::host::{HostRecord, HostState};
@@ -97,7 +97,7 @@ impl CommandHandler for RemoveHost {
 /// now, trusting the operator that a `silent` host runs nothing. A connected host needs up to the hold to stop the runner, so a restart is
 /// delayed that long.
 fn release_from_removed_host(tx: &mut Tx<'_>, runner: RunnerRecord, silent: bool) {
-    if !tx.state().is_at(REVISED_SINCE) {
+    if !tx.state().is_at(VERSION_6) {
         return version_5::release_from_removed_host(tx, runner);
     }
     let awaits_fence =

@@ -81,12 +81,12 @@ mod tests {
     use crate::command::{Joiner, SetNodeAddress};
     use crate::lab::Lab;
     use crate::query::{Admission, admission};
-    use crate::{COMMAND_VERSION, Command, Role};
+    use crate::{NEWEST_CLUSTER_VERSION, Command, Role};
 
     fn join(lab: &mut Lab) -> NodeId {
         let token = lab.token(Role::Node);
         let addresses = NodeAddresses::default();
-        let joiner = Joiner::Node { addresses, version: "1".into(), max_version: COMMAND_VERSION };
+        let joiner = Joiner::Node { addresses, version: "1".into(), max_version: NEWEST_CLUSTER_VERSION };
         let redeem = lab.redeem_command(token, joiner);
         match lab.as_node(Command::RedeemToken(redeem)).unwrap() {
             Reply::Redeemed { name, .. } => name.parse().unwrap(),
@@ -107,7 +107,7 @@ mod tests {
         assert_eq!(admission(&lab.state, &spki, &Actor::Node(second)), Admission::Removed);
         assert_eq!(remove(&mut lab, second).unwrap_err().code, Code::NodeNotFound);
         let (addresses, version) = (NodeAddresses::default(), String::new());
-        let set = SetNodeAddress { node: second, addresses, version, max_version: COMMAND_VERSION };
+        let set = SetNodeAddress { node: second, addresses, version, max_version: NEWEST_CLUSTER_VERSION };
         let refused = lab.apply(Actor::Node(second), None, Command::SetNodeAddress(set)).reply;
         assert_eq!(refused.rejected().unwrap().code, Code::IdentityRemoved);
         assert!(join(&mut lab) > second);

@@ -1,7 +1,7 @@
 //! The replicated command `RemoveSchedule`, behind `stratavore schedules remove`.
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::limits::truncate_text;
 use crate::reply::{Code, Rejected, Reply};
@@ -17,7 +17,7 @@ pub struct RemoveSchedule {
 impl CommandHandler for RemoveSchedule {
     const NAME: &'static str = "remove_schedule";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(&self.id)

@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use super::set_roles::{known_user, store_roles};
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::id::UserName;
 use crate::identity::{Actor, KeyRecord, UserRecord};
@@ -24,7 +24,7 @@ pub struct RemoveUser {
 impl CommandHandler for RemoveUser {
     const NAME: &'static str = "remove_user";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)

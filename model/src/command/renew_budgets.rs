@@ -1,7 +1,7 @@
 //! The replicated command `RenewBudgets` begins a new period for budgets (rule S10 in docs/protocol.md). The entry carries the period's
 //! start and end (its window), because nodes may have different time zone data.
 
-use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
 use crate::event::EventKind;
 use crate::reply::Reply;
 use crate::spending::{Budget, Period, Spending, Window, budgets};
@@ -18,7 +18,7 @@ pub struct RenewBudgets {
 impl CommandHandler for RenewBudgets {
     const NAME: &'static str = "renew_budgets";
     const ALLOWED_SENDERS: Senders = Senders::Nodes;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let now = tx.now();

@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
 use crate::end::{self, Next, version_5};
 use crate::event::EventKind;
 use crate::host::{Fence, HostRecord, HostState};
@@ -120,7 +120,7 @@ pub(super) enum ObserveResult {
 
 /// Applies one observation; it changes nothing unless it is of the current epoch and newer (rules P2, P15).
 pub(super) fn observe(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> ObserveResult {
-    let is_version_6 = tx.state().is_at(REVISED_SINCE);
+    let is_version_6 = tx.state().is_at(VERSION_6);
     // Nodes of the first release would drop `detail`, so it is stored only from cluster version 6 on (rule P22).
     if let Some(exit) = observation.exit.as_ref().filter(|exit| !is_version_6 && !exit.detail.is_empty()) {
         let exit = Some(Exit { detail: String::new(), ..exit.clone() });
@@ -169,7 +169,7 @@ fn mark_found(
     observation: &Observation,
 ) -> RunnerRecord {
     let silent = tx.state().host(host).is_some_and(|host| host.state == HostState::Unreachable);
-    if silent && tx.state().is_at(REVISED_SINCE) {
+    if silent && tx.state().is_at(VERSION_6) {
         // A runner that waits for the silence of an earlier boot keeps waiting.
         let lost = runner.lost.filter(|lost| *lost == Lost::HostRebooted).or(Some(Lost::HostUnreachable));
         let runner = RunnerRecord { lost, ..runner };
@@ -192,7 +192,7 @@ fn mark_found(
 fn claims_reboot(tx: &Tx<'_>, host: HostId, runner: &RunnerRecord, observation: &Observation) -> bool {
     let exit = observation.exit.as_ref().map(|exit| exit.reason.as_str());
     let has_reason = |word: &str| observation.reason == word || exit == Some(word);
-    if tx.state().is_at(REVISED_SINCE) {
+    if tx.state().is_at(VERSION_6) {
         return runner.marks.boot.is_some()
             && [HOST_REBOOTED, NOT_WANTED, SHIM_LOST].into_iter().any(has_reason);
     }
@@ -218,7 +218,7 @@ fn settle(tx: &mut Tx<'_>, runner: RunnerRecord, observation: &Observation) {
     let exit = exit.or_else(|| runner.exit.clone());
     if clean {
         let runner = RunnerRecord { exit, rev: observation.rev, ..runner };
-        if tx.state().is_at(REVISED_SINCE) {
+        if tx.state().is_at(VERSION_6) {
             lifecycle::settle(tx, runner);
         } else {
             version_5::settled_late(tx, RunnerRecord { settled: true, ..runner });
@@ -231,7 +231,7 @@ fn settle(tx: &mut Tx<'_>, runner: RunnerRecord, observation: &Observation) {
 /// Handles a late report of how an epoch really ended. The cluster had assumed that the runner died with its host, and has queued it again.
 /// If the real end would not restart it, that end replaces the assumption, unless the runner has been placed since.
 fn correct_assumed_end(tx: &mut Tx<'_>, host: HostId, runner: RunnerRecord, observation: &Observation) {
-    let waits = runner.state == RunnerState::Pending && runner.retry.as_ref().is_some_and(|r| r.setbacks > 0);
+    let waits = runner.state == RunnerState::Pending && runner.retry.as_ref().is_some_and(|r| r.involuntary_restarts > 0);
     let is_assumed_end = |last: &&LastStart| {
         let assumed = [HOST_FENCED, HOST_REBOOTED, DECLARED_DEAD].contains(&last.exit.reason.as_str());
         assumed && last.host == host && last.epoch == observation.epoch
@@ -284,7 +284,7 @@ fn advance(tx: &mut Tx<'_>, mut runner: RunnerRecord, observation: &Observation)
     if observation.fence != Fence::Unknown {
         runner.fence = observation.fence;
     }
-    let is_version_6 = tx.state().is_at(REVISED_SINCE);
+    let is_version_6 = tx.state().is_at(VERSION_6);
     let started_at = observation
         .started_at
         .map(|at| if is_version_6 { clamp_start_time(at, &runner, tx.now()) } else { at });

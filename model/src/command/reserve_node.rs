@@ -74,7 +74,7 @@ mod tests {
     use crate::command::{Joiner, RaiseIncarnation, RedeemToken};
     use crate::lab::Lab;
     use crate::query::{Admission, admission};
-    use crate::{COMMAND_VERSION, Command, Role};
+    use crate::{NEWEST_CLUSTER_VERSION, Command, Role};
 
     fn reserve(lab: &mut Lab, spki: SpkiHash) -> Result<Reply, Rejected> {
         lab.user(Command::ReserveNode(ReserveNode { spki }))
@@ -82,7 +82,7 @@ mod tests {
 
     fn redeem(lab: &mut Lab, spki: SpkiHash) -> Result<Reply, Rejected> {
         let token = lab.token(Role::Node);
-        let max_version = COMMAND_VERSION;
+        let max_version = NEWEST_CLUSTER_VERSION;
         let joiner = Joiner::Node { addresses: NodeAddresses::default(), version: "1".into(), max_version };
         let redeem = RedeemToken { spki, ..lab.redeem_command(token, joiner) };
         lab.system(Command::RedeemToken(redeem))

@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::raise_incarnation::revoke_unused_tokens;
 use crate::audit::Arguments;
 use crate::cluster::{ClockRecord, ClusterRecord};
-use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
 use crate::dedup::WINDOW_MS;
 use crate::event::EventKind;
 use crate::reply::{Rejected, Reply};
@@ -46,7 +46,7 @@ impl CommandHandler for ResetClock {
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let (clock, is_version_6) = (tx.state().clock(), tx.state().is_at(REVISED_SINCE));
+        let (clock, is_version_6) = (tx.state().clock(), tx.state().is_at(VERSION_6));
         let to = if is_version_6 && self.to == Self::BY_LEADER { tx.stamp } else { self.to };
         if to >= clock.now && self.to == Self::BY_LEADER {
             // Cluster time is not ahead of the leader's clock, so there is nothing to do.
@@ -78,7 +78,7 @@ fn end_maintenance(tx: &mut Tx<'_>, now: Millis) {
     let Some(cluster) = tx.state().cluster().filter(|cluster| cluster.maintenance.is_some()).cloned() else {
         return;
     };
-    let maintenance = cluster.maintenance.map(|maintenance| maintenance.over(now));
+    let maintenance = cluster.maintenance.map(|maintenance| maintenance.ended_by(now));
     tx.put(Row::Cluster(Arc::new(ClusterRecord { maintenance, ..cluster })));
 }
 

@@ -5,7 +5,7 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
 use crate::dedup::StoredReply;
 use crate::event::EventKind;
 use crate::lifecycle::{AfterStop, ask_to_stop, requeue};
@@ -83,7 +83,7 @@ fn start_at_once(tx: &mut Tx<'_>, runner: RunnerRecord) {
 
 /// Refuses a runner that the cluster knows only from a host's report, because its command is unknown (rule P14 in docs/protocol.md).
 fn check_command_is_known(tx: &Tx<'_>, runner: &RunnerRecord) -> Result<(), Rejected> {
-    if !runner.is_command_unknown() || !tx.state().is_at(REVISED_SINCE) {
+    if !runner.is_command_unknown() || !tx.state().is_at(VERSION_6) {
         return Ok(());
     }
     let message =

@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::RemoveUser;
 use crate::audit::Arguments;
 use crate::bearer::{self, Bearer, BearerKind, id_of};
-use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::identity::{Actor, KeyRecord, SpkiHash};
 use crate::reply::{Code, Rejected};
@@ -25,7 +25,7 @@ pub struct RevokeBearer {
 impl CommandHandler for RevokeBearer {
     const NAME: &'static str = "revoke_bearer";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)

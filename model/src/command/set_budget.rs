@@ -3,7 +3,7 @@
 //! the record of all spending by day.
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::limits::truncate_text;
 use crate::query::known_project;
@@ -36,7 +36,7 @@ pub struct SetBudget {
 impl CommandHandler for SetBudget {
     const NAME: &'static str = "set_budget";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(&(&self.scope, self.period, self.unit, self.amount, self.action))

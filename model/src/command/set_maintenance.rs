@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::audit::Arguments;
 use crate::cluster::{ClusterRecord, Maintenance};
-use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::host::{HostLease, HostRecord, HostState};
 use crate::identity::Actor;
@@ -58,7 +58,7 @@ impl CommandHandler for SetMaintenance {
             return Err(Rejected::new(Code::NotAllowed, message, "it ends by itself, or with --end"));
         }
         let maintenance = match self.for_ms {
-            0 => cluster.maintenance.map(|present| present.over(now)),
+            0 => cluster.maintenance.map(|present| present.ended_by(now)),
             hold_ms => {
                 Some(Maintenance { until: now.plus(hold_ms), hold_ms, at: tx.position.index, automatic })
             }
@@ -75,7 +75,7 @@ impl CommandHandler for SetMaintenance {
 fn extend_all_leases(tx: &mut Tx<'_>, widen_ms: u64) {
     // An unreachable host is granted nothing, so it is skipped; its row gets the extension when it is reachable again. Clusters before
     // version 6 do not skip it.
-    let is_version_6 = tx.state().is_at(REVISED_SINCE);
+    let is_version_6 = tx.state().is_at(VERSION_6);
     let may_get_grants = |host: &HostRecord| {
         host.state == HostState::Ready || (!is_version_6 && host.state != HostState::Removed)
     };
@@ -187,7 +187,7 @@ mod tests {
         lab.as_node(set(20 * MINUTE)).unwrap();
         assert!(present(&lab).automatic);
         lab.system(set(0)).unwrap();
-        assert_eq!(lab.state.cluster().unwrap().widening(lab.state.now()), 0);
+        assert_eq!(lab.state.cluster().unwrap().maintenance_extension_ms(lab.state.now()), 0);
         lab.maintenance(20 * MINUTE).unwrap();
         let persons = present(&lab);
         assert_eq!(lab.system(set(0)).unwrap_err().code, Code::NotAllowed);

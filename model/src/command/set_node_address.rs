@@ -120,7 +120,7 @@ mod tests {
                 node: NodeId(node),
                 addresses,
                 version: "2".into(),
-                max_version: crate::COMMAND_VERSION,
+                max_version: crate::NEWEST_CLUSTER_VERSION,
             })
         };
         lab.as_node(set(1)).unwrap();

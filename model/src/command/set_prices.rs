@@ -1,7 +1,7 @@
 //! The replicated command `SetPrices`, behind `stratavore prices set`. The price list gives the cost of each model's tokens.
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::reply::Reply;
 use crate::spending::{Prices, Spending};
@@ -17,7 +17,7 @@ pub struct SetPrices {
 impl CommandHandler for SetPrices {
     const NAME: &'static str = "set_prices";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(&self.text)

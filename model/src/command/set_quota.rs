@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::create_project::check_quota;
 use crate::audit::Arguments;
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::id::ProjectName;
 use crate::lifecycle::admit_waiting;
@@ -49,7 +49,7 @@ impl CommandHandler for SetQuota {
         let reason = format!("max_runners {} -> {}", project.max_runners, self.max_runners);
         tx.put(Row::from(ProjectRecord { max_runners: self.max_runners, ..project }));
         tx.project_event(EventKind::QuotaSet, &self.project, &reason);
-        if tx.state().is_at(REVISED_SINCE) {
+        if tx.state().is_at(VERSION_6) {
             self.withdraw_surplus_places(tx);
         }
         admit_waiting(tx, &self.project);
@@ -76,13 +76,13 @@ impl SetQuota {
 #[cfg(test)]
 mod tests {
     use crate::Code;
-    use crate::command::REVISED_SINCE;
+    use crate::command::VERSION_6;
     use crate::lab::Lab;
     use crate::runner::QUOTA_REACHED;
 
     #[test]
     fn p22_raising_admits_who_waited_longest_and_lowering_takes_back_since_version_6() {
-        for (version, kept) in [(5, 2), (REVISED_SINCE, 1)] {
+        for (version, kept) in [(5, 2), (VERSION_6, 1)] {
             let mut lab = crate::lab::founded_at(version);
             lab.create_project("web", 1).unwrap();
             let runners = lab.launch("web", 3);

@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use crate::audit::Arguments;
 use crate::cluster::ClusterRecord;
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::id::ProjectName;
 use crate::limits::truncate_text;
@@ -67,7 +67,7 @@ impl SetResourceQuotas {
 impl CommandHandler for SetResourceQuotas {
     const NAME: &'static str = "set_resource_quotas";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {

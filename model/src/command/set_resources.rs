@@ -4,7 +4,7 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
 use crate::constraints::{Amounts, check_amounts, host_with};
 use crate::event::EventKind;
 use crate::query::resolve_host;
@@ -23,7 +23,7 @@ pub struct SetResources {
 impl CommandHandler for SetResources {
     const NAME: &'static str = "set_resources";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {

@@ -3,7 +3,7 @@
 
 use crate::audit::Arguments;
 use crate::cluster::SecretBytes;
-use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
 use crate::id::ProjectName;
 use crate::limits::truncate_text;
 use crate::query::known_project;
@@ -27,7 +27,7 @@ pub struct SetSecret {
 impl CommandHandler for SetSecret {
     const NAME: &'static str = "set_secret";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     /// The hash leaves out the value, because `cluster export` shows the hash and a short value could be guessed from it.
     fn payload_hash(&self) -> Option<[u8; 32]> {

@@ -2,7 +2,7 @@
 //! program's request for a permission, a choice or the approval of a plan. It can be answered both through the cluster and at the program's
 //! terminal, and only the program knows which answer came first (rule S7 in docs/protocol.md).
 
-use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
 use crate::event::EventKind;
 use crate::id::HostId;
 use crate::identity::Actor;
@@ -27,7 +27,7 @@ pub struct SettleQuestion {
 impl CommandHandler for SettleQuestion {
     const NAME: &'static str = "settle_question";
     const ALLOWED_SENDERS: Senders = Senders::Custom;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn is_allowed_for(&self, actor: &Actor) -> bool {
         *actor == Actor::Host(self.host)

@@ -1,6 +1,6 @@
 //! The replicated command `StopOverdue` enforces `launch --max-runtime`. The leader proposes it when a runner's time is over.
 
-use crate::command::{CommandHandler, CommandResult, PLACEMENTS_MAX, REVISED_SINCE, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, PLACEMENTS_MAX, VERSION_6, Senders, Success};
 use crate::lifecycle::{AfterStop, ask_to_stop};
 use crate::reply::Reply;
 use crate::tx::Tx;
@@ -12,7 +12,7 @@ pub struct StopOverdue {}
 impl CommandHandler for StopOverdue {
     const NAME: &'static str = "stop_overdue";
     const ALLOWED_SENDERS: Senders = Senders::System;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let overdue =

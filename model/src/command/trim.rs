@@ -64,7 +64,7 @@ impl Trim {
     pub fn is_due(state: &State) -> bool {
         let age = state.clock().age;
         let has_old_dedup_row =
-            state.oldest_dedup().is_some_and(|row| row.ordered_by() < age.minus(WINDOW_MS));
+            state.oldest_dedup().is_some_and(|row| row.sort_time() < age.minus(WINDOW_MS));
         let oldest_ended = state.ended().next().filter(|(ended, _)| is_exported(state, *ended));
         let has_surplus_runners = oldest_ended.is_some_and(|(ended, _)| {
             ended < age.minus(ENDED_MS) || state.ended().len() >= ENDED_KEPT + SURPLUS_MIN
@@ -115,7 +115,7 @@ fn trim_dedup(tx: &mut Tx<'_>, age: Millis, rows_kept: usize) {
     let mut floor = tx.state().clock().dedup_floor.max(window);
     for _ in 0..REMOVED_MAX {
         let Some(row) = tx.state().oldest_dedup() else { break };
-        if row.ordered_by() >= window && tx.state().dedup_rows() <= rows_kept {
+        if row.sort_time() >= window && tx.state().dedup_rows() <= rows_kept {
             break;
         }
         // Once this row is gone, a retry of it would look like a new request, so the floor must be above its id.

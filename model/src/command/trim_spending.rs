@@ -2,7 +2,7 @@
 //! and removes old meters, old rate limits and the budgets of sessions that are gone. A meter is the row with the usage and grants of one
 //! epoch (one start) of a session. A grant is a part of a budget that a host may spend without asking again.
 
-use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
 use crate::reply::Reply;
 use crate::row::RowKey;
 use crate::spending::{Charge, Item, REPLAY_MS, Spending, charges};
@@ -47,7 +47,7 @@ impl TrimSpending {
 impl CommandHandler for TrimSpending {
     const NAME: &'static str = "trim_spending";
     const ALLOWED_SENDERS: Senders = Senders::System;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let removable: Vec<_> = self.removable(tx.state()).take(ROWS_MAX).cloned().collect();

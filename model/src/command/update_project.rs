@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::id::ProjectName;
 use crate::limits::{check_command, check_path, truncate_text};
@@ -32,7 +32,7 @@ pub struct UpdateProject {
 impl CommandHandler for UpdateProject {
     const NAME: &'static str = "update_project";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {

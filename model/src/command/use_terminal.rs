@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, REVISED_SINCE, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
 use crate::event::EventKind;
 use crate::id::RunnerId;
 use crate::reply::Reply;
@@ -21,7 +21,7 @@ pub struct UseTerminal {
 impl CommandHandler for UseTerminal {
     const NAME: &'static str = "use_terminal";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = REVISED_SINCE;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)

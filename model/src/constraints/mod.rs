@@ -234,8 +234,7 @@ pub(crate) fn check_amounts(field: &str, amounts: &Amounts) -> Result<(), Reject
 
 /// Adds `amounts` to `sum`, or subtracts them if `adding` is false. Entries that reach zero are removed, so that equal totals compare
 /// equal.
-// RENAME: adjust_amounts
-pub fn count<'a>(sum: &mut Amounts, amounts: impl IntoIterator<Item = (&'a String, &'a u64)>, adding: bool) {
+pub fn adjust_amounts<'a>(sum: &mut Amounts, amounts: impl IntoIterator<Item = (&'a String, &'a u64)>, adding: bool) {
     for (name, amount) in amounts {
         match sum.get_mut(name) {
             Some(current) if adding => *current += amount,
@@ -282,14 +281,13 @@ pub fn enough_for(needed: &Amounts, all: &Amounts, used: &Amounts) -> usize {
 }
 
 /// No resources.
-// RENAME: NO_AMOUNTS
-pub static NOTHING: Amounts = Amounts::new();
+pub static NO_AMOUNTS: Amounts = Amounts::new();
 
 impl State {
     /// Cluster-wide resources, such as floating licences.
     #[must_use]
     pub fn shared_resources(&self) -> &Amounts {
-        self.cluster().map_or(&NOTHING, |cluster| &cluster.resources)
+        self.cluster().map_or(&NO_AMOUNTS, |cluster| &cluster.resources)
     }
 
     /// How many more runners with these constraints the shared resources allow.

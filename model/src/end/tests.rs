@@ -107,7 +107,7 @@ fn every_reported_end_leads_to_its_cell() {
                     expected != Stays,
                     "{exit:?} {requested:?} {later_request:?}: {record:?}"
                 );
-                let waits = record.backs_off(lab.state.now()).is_some();
+                let waits = record.backoff_until(lab.state.now()).is_some();
                 let should_wait =
                     expected == Policy || (expected == Elsewhere && cause == Cause::StartFailed);
                 assert_eq!(waits, should_wait, "{exit:?} {requested:?} {later_request:?}: {record:?}");

@@ -125,12 +125,12 @@ fn respawn(tx: &mut Tx<'_>, id: RunnerId, attempts: u32, delay_ms: u64) {
         .exit
         .clone()
         .unwrap_or_else(|| Arc::new(Exit { reason: runner.reason.clone(), ..Exit::default() }));
-    let how = exit.words();
+    let how = exit.describe();
     let last = runner.epoch.zip(runner.host).map(|(epoch, host)| LastStart { epoch, host, exit });
     let when = if delay_ms == 0 { String::from("now") } else { format!("in {} s", delay_ms / 1000) };
     let why =
         format!("{}: {how}; {} {when}", policy.as_str(), restart::format_restart_count(policy, attempts));
-    let retry = Some(Retry { attempts, not_before, placed_at, last, setbacks: 0 });
+    let retry = Some(Retry { attempts, not_before, placed_at, last, involuntary_restarts: 0 });
     requeue(tx, RunnerRecord { retry, ..runner }, &why);
 }
 

@@ -52,8 +52,7 @@ pub(crate) const EPOCH_OVER: &str = "the session has ended or moved";
 
 /// What a program asks.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
-// RENAME: QuestionContent
-pub struct Asked {
+pub struct QuestionContent {
     pub kind: String,
     pub tool: String,
     pub text: String,
@@ -94,13 +93,13 @@ pub struct QuestionRecord {
     pub project: ProjectName,
     /// Who started the runner.
     pub started_by: Actor,
-    pub asked: Asked,
+    pub asked: QuestionContent,
     pub asked_at: Millis,
     pub answer: Option<Answer>,
     pub closed: Option<Closed>,
 }
 
-impl Asked {
+impl QuestionContent {
     /// A copy that fits in a row and is safe to print, whatever the host has sent.
     #[must_use]
     pub fn bounded(&self) -> Self {

@@ -133,7 +133,7 @@ pub(crate) fn take(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> RunnerRecord {
     runner.spec = Arc::new(spec);
     let now = tx.now();
     let (created_by, created_at, joint, summary) = match before {
-        Some(before) => (before.created_by, before.created_at, before.joint, before.summary),
+        Some(before) => (before.created_by, before.created_at, before.resume_point, before.summary),
         None => (runner.created_by.clone(), now, None, Summary::default()),
     };
     let session = SessionRecord {
@@ -143,8 +143,8 @@ pub(crate) fn take(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> RunnerRecord {
         spec: Arc::clone(&runner.spec),
         created_by,
         runner: Some(runner.id),
-        joint,
-        wish: requested_host,
+        resume_point: joint,
+        requested_host: requested_host,
         summary,
         created_at,
         active_at: now,

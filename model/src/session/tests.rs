@@ -98,7 +98,7 @@ fn s2_the_first_joint_of_an_epoch_counts_and_an_older_epoch_changes_nothing() {
     }
     let row = lab.state.session(session).unwrap();
     assert_eq!(
-        (row.joint.unwrap().after.unwrap().offset, row.summary.turns, row.summary.apart),
+        (row.resume_point.unwrap().after.unwrap().offset, row.summary.turns, row.summary.has_side_data),
         (100, 1, true)
     );
 }

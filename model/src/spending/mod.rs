@@ -22,7 +22,7 @@ pub use self::budget::{
     Action, Allowance, Budget, GLOBAL, Period, Unit, Window, project_of, scopes, time_zone_of,
 };
 pub(crate) use self::settle::settle;
-pub use self::settle::{Ask, Total, UsageReport};
+pub use self::settle::{GrantRequest, Total, UsageReport};
 use crate::id::{Epoch, HostId, RunnerId};
 use crate::row::Row;
 use crate::state::State;

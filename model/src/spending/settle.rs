@@ -36,8 +36,7 @@ pub struct Total {
 
 /// The host has stopped using its grants, and requests new ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-// RENAME: GrantRequest
-pub struct Ask {
+pub struct GrantRequest {
     /// The meter's revision, as the host knows it.
     pub revision: u64,
     /// The most that requests in flight can cost.
@@ -58,7 +57,7 @@ pub struct UsageReport {
     /// Whether the program bypasses the proxy. Its totals are then read from its transcript after each turn, and its requests cannot be
     /// held back.
     pub unproxied: bool,
-    pub ask: Option<Ask>,
+    pub ask: Option<GrantRequest>,
     pub limits: Vec<Limit>,
     /// The program has ended, and so have its requests.
     pub closed: bool,
@@ -67,8 +66,7 @@ pub struct UsageReport {
 impl UsageReport {
     /// Whether applying the report would change the state.
     #[must_use]
-    // RENAME: changes_state
-    pub fn is_news(&self, state: &State, now: Millis, host: HostId) -> bool {
+    pub fn changes_state(&self, state: &State, now: Millis, host: HostId) -> bool {
         !settle(state, now, host, self).rows.is_empty()
     }
 }
@@ -109,7 +107,7 @@ pub(crate) fn settle(state: &State, now: Millis, host: HostId, report: &UsageRep
     }
     settlement.meter.closed |= report.closed;
     if settlement.meter.closed {
-        settlement.grant(Ask::default());
+        settlement.grant(GrantRequest::default());
     } else if let Some(ask) = report.ask.filter(|ask| ask.revision == settlement.meter.revision) {
         settlement.grant(ask);
     }
@@ -130,7 +128,7 @@ pub(crate) fn settle(state: &State, now: Millis, host: HostId, report: &UsageRep
 /// The exception is an epoch from before a restore, which may have lost both meter and session.
 fn new_meter(state: &State, host: HostId, report: &UsageReport) -> Option<Meter> {
     let session = state.session(report.session);
-    let joint = session.and_then(|session| session.joint).filter(|joint| joint.epoch == report.epoch);
+    let joint = session.and_then(|session| session.resume_point).filter(|joint| joint.epoch == report.epoch);
     let is_lost = (1..state.incarnation()).contains(&report.epoch.incarnation);
     let runner = session.and_then(|session| state.runner(session.runner?));
     let person =
@@ -229,7 +227,7 @@ impl Settlement<'_> {
     }
 
     /// Takes the grants back, and issues new ones from every budget or from none (rule S10).
-    fn grant(&mut self, ask: Ask) {
+    fn grant(&mut self, ask: GrantRequest) {
         let returned = std::mem::take(&mut self.meter.grants);
         let held = |budget: &Budget| {
             returned.iter().find(|grant| budget.issued(grant)).map_or(0, |grant| grant.left)
@@ -257,7 +255,7 @@ impl Settlement<'_> {
     }
 
     /// Whether every budget covers the request. If not, this records the reason in the meter.
-    fn covers(&mut self, ask: Ask) -> bool {
+    fn covers(&mut self, ask: GrantRequest) -> bool {
         let (mut covers, mut spent, mut taken) = (true, None, None);
         for budget in self.budgets.iter_mut().filter(|budget| budget.action != Action::Warn) {
             let next = budget.unit.of(ask.next);

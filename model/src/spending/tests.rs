@@ -89,7 +89,7 @@ fn spent(report: &UsageReport, ledger: &str, input: u64) -> UsageReport {
 
 fn with_grant_request(report: &UsageReport, revision: u64, tokens: u64) -> UsageReport {
     UsageReport {
-        ask: Some(Ask { revision, next: Cost { tokens, micro_usd: 0 }, ..Ask::default() }),
+        ask: Some(GrantRequest { revision, next: Cost { tokens, micro_usd: 0 }, ..GrantRequest::default() }),
         ..report.clone()
     }
 }
@@ -104,7 +104,7 @@ fn s9_a_total_is_charged_once_in_any_order_and_a_new_ledger_is_not_free() {
     assert_eq!(fixture.billed(), 35);
     let other_host = fixture.lab.host("b", 1);
     let is_news =
-        |host, total| spent(&one, "a", total).is_news(&fixture.lab.state, fixture.lab.state.now(), host);
+        |host, total| spent(&one, "a", total).changes_state(&fixture.lab.state, fixture.lab.state.now(), host);
     assert_eq!(
         [is_news(fixture.host, 30), is_news(fixture.host, 31), is_news(other_host, 31)],
         [false, true, false]
@@ -133,7 +133,7 @@ fn every_scope_has_to_cover_a_request_and_each_warning_comes_once() {
         }
         let meter = fixture.report_usage(&with_grant_request(&one, 0, 100));
         assert!(meter.grants.is_empty() && meter.refusal.contains(short) && !meter.stop, "{meter:?}");
-        assert!(!with_grant_request(&one, 0, 100).is_news(
+        assert!(!with_grant_request(&one, 0, 100).changes_state(
             &fixture.lab.state,
             fixture.lab.state.now(),
             fixture.host

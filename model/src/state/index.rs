@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use super::EventTotals;
 use super::names::Names;
-use crate::constraints::{Amounts, count};
+use crate::constraints::{Amounts, adjust_amounts};
 use crate::dedup::DedupRecord;
 use crate::event::SegmentRecord;
 use crate::host::{HostRecord, HostState};
@@ -113,7 +113,7 @@ impl Index {
             load.memory_bytes = load.memory_bytes.saturating_add(runner.spec.memory_bytes);
             if let Some(constraints) = &runner.spec.constraints {
                 load.count_named(constraints, true);
-                count(&mut self.shared, &constraints.shared, true);
+                adjust_amounts(&mut self.shared, &constraints.shared, true);
                 if let Some(group) = &constraints.group {
                     update_set(&mut self.group_hosts, &group.key, host, true);
                 }
@@ -137,7 +137,7 @@ impl Index {
             load.memory_bytes = load.memory_bytes.saturating_sub(runner.spec.memory_bytes);
             if let Some(constraints) = &runner.spec.constraints {
                 load.count_named(constraints, false);
-                count(&mut self.shared, &constraints.shared, false);
+                adjust_amounts(&mut self.shared, &constraints.shared, false);
                 if let Some(group) = &constraints.group {
                     update_set(&mut self.group_hosts, &group.key, host, load.members(group) > 0);
                 }
@@ -214,7 +214,7 @@ impl Index {
         if adding {
             let uses = self.projects.entry(runner.project.clone()).or_default();
             uses.live.insert(runner.id);
-            count(&mut uses.named, named, true);
+            adjust_amounts(&mut uses.named, named, true);
             uses.placed = std::array::from_fn(|at| uses.placed[at] + reserved[at]);
             uses.quota_use = counted(uses.quota_use);
             if runner.admitted {
@@ -227,7 +227,7 @@ impl Index {
             }
         } else if let Some(uses) = self.projects.get_mut(&runner.project) {
             uses.live.remove(&runner.id);
-            count(&mut uses.named, named, false);
+            adjust_amounts(&mut uses.named, named, false);
             uses.placed = std::array::from_fn(|at| uses.placed[at] - reserved[at]);
             uses.quota_use = counted(uses.quota_use);
             if runner.admitted {
@@ -294,7 +294,7 @@ impl Index {
     }
 
     pub(super) fn dedup(&mut self, row: &DedupRecord, adding: bool) {
-        let place = (row.ordered_by(), row.actor.clone(), row.request_id);
+        let place = (row.sort_time(), row.actor.clone(), row.request_id);
         if adding {
             self.dedup_order.insert(place)
         } else {

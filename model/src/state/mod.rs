@@ -122,8 +122,7 @@ impl State {
     }
 
     /// Brings the digest up to date, which makes [`Self::digest`] cheap: call it after every batch of entries.
-    // RENAME: flush_digest
-    pub fn settle_digest(&mut self) {
+    pub fn flush_digest(&mut self) {
         let mut lazy_digest = std::mem::take(&mut self.lazy_digest);
         lazy_digest.flush(|key| self.get(key));
         self.lazy_digest = lazy_digest;

@@ -4,7 +4,7 @@
 //! is the runners of one launch that must start together.
 
 use super::State;
-use crate::constraints::{Amounts, Group, NOTHING};
+use crate::constraints::{Amounts, Group, NO_AMOUNTS};
 use crate::id::{HostId, ProjectName, RunnerId};
 use crate::queue::InOrder;
 use crate::runner::RunnerRecord;
@@ -22,7 +22,7 @@ impl State {
     /// The countable resources held by a project's placed runners.
     #[must_use]
     pub fn resources_held(&self, project: &ProjectName) -> &Amounts {
-        self.index.projects.get(project).map_or(&NOTHING, |uses| &uses.named)
+        self.index.projects.get(project).map_or(&NO_AMOUNTS, |uses| &uses.named)
     }
 
     /// The hosts that have runners of a group, by id.

@@ -10,8 +10,8 @@ use stratavore_model::command::{
     RemoveHost, Report, Restart, Selector, SetMaintenance, SetQuota,
 };
 use stratavore_model::{
-    Actor, COMMAND_VERSION, Changes, Command, Covered, Entry, Epoch, EventKind, Fence, HostFacts, HostId,
-    ID_ALPHABET, LeaseNumbers, LogPosition, Millis, NodeAddresses, NodeId, ObservedKey, OnDisconnect,
+    Actor, NEWEST_CLUSTER_VERSION, Changes, Command, Covered, Entry, Epoch, EventKind, Fence, HostFacts, HostId,
+    ID_ALPHABET, LeaseSettings, LogPosition, Millis, NodeAddresses, NodeId, ObservedKey, OnDisconnect,
     Outcome, ProjectRecord, Rejected, Reply, RestartPolicy, Role, RunnerId, RunnerSpec, RunnerState,
     SecretBytes, SpkiHash, State, TokenId, apply, invariant, query,
 };
@@ -39,15 +39,15 @@ pub(crate) fn init() -> Command {
     Command::InitCluster(Box::new(InitCluster {
         cluster: "0123456789abcdef".parse().unwrap(),
         nonce: [5; 16],
-        lease: LeaseNumbers::default(),
+        lease: LeaseSettings::default(),
         ca_cert_der: vec![1, 2, 3],
         ca_key_der: SecretBytes::new(vec![4, 5, 6]),
         node: NodeId(1),
         node_addresses: NodeAddresses::default(),
         node_spki: [1; 32],
         node_version: "0.1.0".into(),
-        version: COMMAND_VERSION,
-        node_max_version: COMMAND_VERSION,
+        version: NEWEST_CLUSTER_VERSION,
+        node_max_version: NEWEST_CLUSTER_VERSION,
         admin: "admin".parse().unwrap(),
         admin_spki: [2; 32],
     }))
@@ -55,7 +55,7 @@ pub(crate) fn init() -> Command {
 
 /// A cluster of an older version, on a program that knows the newest.
 pub(crate) fn founded_at(version: u32) -> Lab {
-    founded_by(version, COMMAND_VERSION)
+    founded_by(version, NEWEST_CLUSTER_VERSION)
 }
 
 /// The same, on a program that knows versions up to `max_version`.

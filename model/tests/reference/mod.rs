@@ -11,7 +11,7 @@ mod room;
 
 use ends::Cause;
 use stratavore_model::{
-    Code, HostId, HostState, LeaseBound, Lost, REVISED_SINCE, RestartPolicy, RunnerId, RunnerState,
+    Code, HostId, HostState, LeaseBound, Lost, VERSION_6, RestartPolicy, RunnerId, RunnerState,
 };
 
 #[derive(Debug, Clone)]
@@ -115,7 +115,7 @@ fn placed(runner: &Runner) -> bool {
 impl Reference {
     /// Of a cluster of this version.
     pub(crate) fn of(version: u32) -> Self {
-        Self { revised: version >= REVISED_SINCE, ..Self::default() }
+        Self { revised: version >= VERSION_6, ..Self::default() }
     }
 
     fn ticket(&mut self) -> u64 {

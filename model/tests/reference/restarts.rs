@@ -38,7 +38,7 @@ impl Runner {
     pub(super) fn compare_retry(&self, theirs: &RunnerRecord) {
         assert_eq!(theirs.retry.is_some(), self.remembers, "runner {}", self.id);
         let Some(retry) = &theirs.retry else { return };
-        let theirs = (retry.attempts, retry.setbacks, retry.not_before.0, retry.placed_at.0);
+        let theirs = (retry.attempts, retry.involuntary_restarts, retry.not_before.0, retry.placed_at.0);
         let mine = (self.attempts, self.setbacks, self.not_before, self.placed_at);
         assert_eq!(theirs, mine, "runner {}", self.id);
     }

@@ -1,7 +1,7 @@
 //! Random steps, weighted so that most of them have something to work on.
 
 use proptest::prelude::*;
-use stratavore_model::{COMMAND_VERSION, REVISED_SINCE, RestartPolicy, RunnerState};
+use stratavore_model::{NEWEST_CLUSTER_VERSION, VERSION_6, RestartPolicy, RunnerState};
 
 /// One step; numbers pick among what there is.
 #[derive(Debug, Clone)]
@@ -121,14 +121,14 @@ pub(crate) enum Step {
     Finalize {
         version: u32,
     },
-    ForgoList {
+    StopWaitingForHost {
         host: u8,
     },
 }
 
 /// The first release's version, whose behaviour remains for clusters that are not finalized, and the newest.
 pub(crate) fn versions() -> impl Strategy<Value = u32> {
-    prop_oneof![1 => Just(REVISED_SINCE - 1), 2 => Just(COMMAND_VERSION)]
+    prop_oneof![1 => Just(VERSION_6 - 1), 2 => Just(NEWEST_CLUSTER_VERSION)]
 }
 
 fn reported() -> impl Strategy<Value = RunnerState> {
@@ -207,7 +207,7 @@ fn fence_step() -> impl Strategy<Value = Step> {
         1 => (1..4u32).prop_map(|max_version| Step::JoinNode { max_version }),
         1 => any::<u8>().prop_map(|node| Step::RemoveNode { node }),
         1 => (1..5u32).prop_map(|version| Step::Finalize { version }),
-        1 => any::<u8>().prop_map(|host| Step::ForgoList { host }),
+        1 => any::<u8>().prop_map(|host| Step::StopWaitingForHost { host }),
     ]
 }
 

@@ -50,7 +50,7 @@ pub(super) fn life(lab: &mut Lab) {
     lab.system(note(start, true, "")).unwrap();
     lab.system(note(later, false, "away")).unwrap();
     let listening =
-        NoteListening { channel: "first".into(), heard: Some("h".into()), failure: "away".into() };
+        NoteListening { channel: "first".into(), last_answer_id: Some("h".into()), failure: "away".into() };
     lab.system(Command::NoteListening(listening)).unwrap();
     assert!(progress(lab).failure.is_some() && progress(lab).answers_failure.is_some());
     lab.user(add("third", true)).unwrap();

@@ -1,7 +1,7 @@
 //! Questions of a session with every kind of end, and a policy.
 
 use stratavore_model::command::{AddPolicy, AnswerQuestion, OpenQuestion, RemovePolicy, SettleQuestion};
-use stratavore_model::inbox::Asked;
+use stratavore_model::inbox::QuestionContent;
 use stratavore_model::{Code, Command, Epoch, HostId};
 use uuid::Uuid;
 
@@ -10,12 +10,12 @@ use super::Lab;
 pub(super) fn life(lab: &mut Lab, host: HostId, session: Uuid, epoch: Epoch) {
     let open = |lab: &mut Lab, id: &str, command: &str| {
         let choices = vec!["allow".into(), "deny".into()];
-        let asked = Asked {
+        let asked = QuestionContent {
             kind: "tool".into(),
             tool: "Bash".into(),
             text: command.into(),
             choices,
-            ..Asked::default()
+            ..QuestionContent::default()
         };
         let open = OpenQuestion { host, session, epoch, id: id.into(), asked, subject: command.into() };
         lab.as_host(host, Command::OpenQuestion(Box::new(open))).unwrap();

@@ -14,7 +14,7 @@ mod time;
 
 use stratavore_model::command::{
     AdoptRunner, CreateProject, CutKeys, DeclareHostDead, DeclareRunnerDead, DrainHost, DropHistory,
-    EventRetention, Finalize, ForgoList, Joiner, LabelHost, NodeNote, NoteHistory, NoteNode,
+    EventRetention, Finalize, StopWaitingForHost, Joiner, LabelHost, NodeNote, NoteHistory, NoteNode,
     RaiseIncarnation, RedeemToken, RegisterKey, RemoveNode, ReserveNode, ResetClock, RevokeToken,
     SetNodeAddress, Trim,
 };
@@ -287,7 +287,7 @@ fn recovery(lab: &mut Lab) {
     };
     let (c, d) = (named(lab, "c"), named(lab, "d"));
     lab.connect(d, "boot-d", 2, vec![]);
-    lab.system(Command::ForgoList(ForgoList { host: c, waited_ms: u64::MAX })).ok();
+    lab.system(Command::StopWaitingForHost(StopWaitingForHost { host: c, waited_ms: u64::MAX })).ok();
     lab.pass(3_600_000);
     let events = EventRetention { age_ms: 1, count: 1, bytes: 1 };
     lab.system(Command::Trim(Trim { elapsed_ms: 60_000, events })).unwrap();

@@ -1,7 +1,7 @@
 //! The parts of version 6 other than ends and time: cloned machines, and every command that no other part of this history uses.
 
 use stratavore_model::command::{
-    ChangeCa, CutKeys, DeclareHostDead, DropHistory, EventRetention, Finalize, ForgoList, Joiner, LabelHost,
+    ChangeCa, CutKeys, DeclareHostDead, DropHistory, EventRetention, Finalize, StopWaitingForHost, Joiner, LabelHost,
     NodeNote, NoteForgotten, NoteHistory, NoteNode, RaiseIncarnation, RedeemToken, RegisterKey, RemoveHost,
     RemoveNode, ReserveNode, RevokeToken, SetNodeAddress, Trim,
 };
@@ -60,7 +60,7 @@ fn machines(lab: &mut Lab) {
     lab.user(Command::DeclareHostDead(DeclareHostDead { host: "doomed".into(), seen: None })).unwrap();
     let states = [goes_on, ends].map(|runner| lab.state.runner(runner).unwrap().state);
     assert_eq!(states, [RunnerState::Pending, RunnerState::Failed]);
-    lab.system(Command::ForgoList(ForgoList { host, waited_ms: u64::MAX })).unwrap();
+    lab.system(Command::StopWaitingForHost(StopWaitingForHost { host, waited_ms: u64::MAX })).unwrap();
     let cut = vec![([78; 32], Actor::Host(host))];
     lab.system(Command::CutKeys(CutKeys { keys: cut })).unwrap();
 }

@@ -35,7 +35,7 @@ pub(super) fn life(lab: &mut Lab, host: HostId, session: uuid::Uuid, epoch: Epoc
                 age_ms: 0,
             }],
             unproxied: false,
-            ask: Some(Ask {
+            ask: Some(GrantRequest {
                 revision,
                 running: Cost { tokens: 5, micro_usd: 5 },
                 next: Cost { tokens: 100, micro_usd: 900 },

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use stratavore_model::command::SetNodeAddress;
 use stratavore_model::{
-    Actor, COMMAND_VERSION, Command, Entry, KeyRecord, NodeAddresses, NodeId, Rejected, State, query,
+    Actor, NEWEST_CLUSTER_VERSION, Command, Entry, KeyRecord, NodeAddresses, NodeId, Rejected, State, query,
 };
 use stratavore_proto::v1;
 use stratavore_proto::v1::peer_service_client::PeerServiceClient;
@@ -87,7 +87,7 @@ impl Announce {
         // The applied state may be stale; compare only with the cluster's current state.
         loop {
             match tokio::time::timeout(LEADER_TIMEOUT, self.raft.linearize()).await {
-                Ok(Ok(_)) if is_known(&self.raft, &self.announcement()) => return Ok(()),
+                Ok(Ok(_)) if is_recorded(&self.raft, &self.announcement()) => return Ok(()),
                 Ok(Ok(_)) => match self.raft.propose(entry(self.announcement())).await {
                     Ok(applied) => return Ok(applied.reply.into_result().map(drop)?),
                     Err(error) => tracing::info!(%error, "this node's addresses were not committed yet"),
@@ -103,7 +103,7 @@ impl Announce {
             node: self.node,
             addresses: self.addresses.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            max_version: COMMAND_VERSION,
+            max_version: NEWEST_CLUSTER_VERSION,
         }
     }
 
@@ -125,7 +125,7 @@ impl Announce {
             let Ok(channel) = self.channels.channel(other) else { return };
             let mut client = PeerServiceClient::new(channel);
             match tokio::time::timeout(PEER_TIMEOUT, client.announce(request.clone())).await {
-                Ok(Ok(answer)) => self.registry.introduce(answer.into_inner().trusted),
+                Ok(Ok(answer)) => self.registry.add_reported_keys(answer.into_inner().trusted),
                 Ok(Err(error)) => {
                     tracing::debug!(node = %other, %error, "it did not pass on where this node is");
                 }
@@ -138,8 +138,7 @@ impl Announce {
 
 /// Whether there is nothing to propose: the applied state already matches `announcement`, or has no such
 /// node.
-// RENAME: is_recorded
-pub(crate) fn is_known(raft: &Handle, announcement: &SetNodeAddress) -> bool {
+pub(crate) fn is_recorded(raft: &Handle, announcement: &SetNodeAddress) -> bool {
     raft.read(|state| {
         state.node(announcement.node).filter(|node| !node.removed).is_none_or(|node| {
             (&node.addresses, &node.version, node.max_version)
@@ -149,8 +148,7 @@ pub(crate) fn is_known(raft: &Handle, announcement: &SetNodeAddress) -> bool {
 }
 
 /// The keys of all nodes that the state admits.
-// RENAME: admitted_node_keys
-pub(crate) fn registered(state: &State) -> Vec<v1::TrustedNode> {
+pub(crate) fn admitted_node_keys(state: &State) -> Vec<v1::TrustedNode> {
     let admitted =
         |key: &&KeyRecord| query::admission(state, &key.spki, &key.identity) == query::Admission::Admitted;
     let node = |key: &KeyRecord| match key.identity {

@@ -59,8 +59,7 @@ pub(crate) fn ports(config: &Config, grpc: Option<u16>, recorded: Option<Ports>)
 }
 
 /// Formats `HOST:PORT`, with brackets around an IPv6 address.
-// RENAME: host_port
-pub(crate) fn at(host: &str, port: u16) -> String {
+pub(crate) fn host_port(host: &str, port: u16) -> String {
     match host.parse::<Ipv6Addr>() {
         Ok(address) => SocketAddr::from((address, port)).to_string(),
         Err(_) => format!("{host}:{port}"),
@@ -69,7 +68,7 @@ pub(crate) fn at(host: &str, port: u16) -> String {
 
 /// The addresses at which others reach this node.
 pub(crate) fn advertised(host: &str, ports: Ports) -> NodeAddresses {
-    let at = |port| at(host, port);
+    let at = |port| host_port(host, port);
     NodeAddresses { grpc: at(ports.grpc), quic: at(ports.quic), raft: at(ports.raft), join: at(ports.join) }
 }
 

@@ -38,7 +38,7 @@ impl Api {
                 zone.map_or("UTC", String::as_str).to_owned()
             })
         });
-        let time_zone = crate::time_zone::spelled(&time_zone)?;
+        let time_zone = crate::time_zone::canonical_name(&time_zone)?;
         let window = calendar::window(period, &time_zone, now)?;
         let set = SetBudget {
             scope: scope.clone(),
@@ -107,7 +107,7 @@ impl Api {
         let extract = self
             .raft
             .read(|state| bill::extract(state, &request, |project| who.may_in_project(state, project)));
-        Ok(bill::of(extract, &request)?)
+        Ok(bill::summarize(extract, &request)?)
     }
 
     pub(crate) async fn set_prices(

@@ -31,7 +31,7 @@ impl Api {
         // The handshake checked the key against this node's state, which may be behind. Catch up first, so that a removed user gets no
         // certificate (rule P17 in docs/protocol.md).
         self.raft.linearize().await?;
-        let issued = self.issuer.issue_again(actor, &key).map_err(to_api_error)?;
+        let issued = self.issuer.reissue(actor, &key).map_err(to_api_error)?;
         tracing::info!(%actor, "certificate renewed");
         Ok(RenewCertificateResponse {
             certificate_der: issued.certificate_der.into(),

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use stratavore_model::command::ResetClock;
-use stratavore_model::{Command, Millis, REVISED_SINCE, State};
+use stratavore_model::{Command, Millis, VERSION_6, State};
 use uuid::Uuid;
 
 use crate::health::clock::OFF_MS;
@@ -27,7 +27,7 @@ fn id_without_timestamp(request_id: Uuid, attempt: u8) -> Uuid {
 #[must_use]
 pub fn reset(state: &State, node_time: Millis, request_id: Uuid, attempt: u8) -> (Uuid, Command) {
     let command = |to| Command::ResetClock(ResetClock { to });
-    if state.is_at(REVISED_SINCE) {
+    if state.is_at(VERSION_6) {
         return (id_without_timestamp(request_id, attempt), command(ResetClock::BY_LEADER));
     }
     // In older cluster versions the command contains the time. A retry then has different content, so it needs a different request id.

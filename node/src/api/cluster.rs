@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use stratavore_model::command::{Finalize, RemoveNode, SetMaintenance};
 use stratavore_model::host::HostRecord;
 use stratavore_model::{
-    COMMAND_VERSION, Command, HostId, HostState, Millis, NodeId, NodeRecord, Reply, ShownState, State,
+    NEWEST_CLUSTER_VERSION, Command, HostId, HostState, Millis, NodeId, NodeRecord, Reply, ShownState, State,
 };
 use stratavore_proto::v1;
 use stratavore_proto::v1::{
@@ -138,7 +138,7 @@ impl Api {
         who: Authorized<Administer>,
         FinalizeRequest { request_id, version }: FinalizeRequest,
     ) -> Result<FinalizeResponse, ApiError> {
-        let version = if version == 0 { COMMAND_VERSION } else { version };
+        let version = if version == 0 { NEWEST_CLUSTER_VERSION } else { version };
         let respond = |state: &State, reply: &Reply| {
             let version = state.cluster().map(|cluster| cluster.version);
             version.filter(|_| *reply == Reply::Done).map(|version| FinalizeResponse { version })
@@ -251,7 +251,7 @@ impl Api {
             uptime_ms: u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX),
             maintenance_until_unix_ms: maintenance_until(state, self.time(state)),
             cluster_version: state.cluster().map_or(0, |cluster| cluster.version),
-            max_version: COMMAND_VERSION,
+            max_version: NEWEST_CLUSTER_VERSION,
             ..Default::default()
         }
     }
@@ -309,7 +309,7 @@ fn node_alarms(node: &v1::Node) -> Vec<String> {
         alarms.push(format!(
             "the clock of node {} is {} the others': set it, and keep it right with NTP",
             node.id,
-            clock::described(ahead)
+            clock::describe_offset(ahead)
         ));
     }
     alarms
@@ -318,7 +318,7 @@ fn node_alarms(node: &v1::Node) -> Vec<String> {
 /// Returns an alarm while a restored cluster waits for hosts to report their runners. Until then it does not place older runners, which
 /// may still be running there (rule P30).
 fn recovery_alarm(state: &State) -> Option<String> {
-    let hosts = stratavore_scheduler::awaited(state)?;
+    let hosts = stratavore_scheduler::describe_awaited_hosts(state)?;
     Some(format!(
         "recovery: runners from before it are not placed until these hosts have reported their runners: {hosts}"
     ))

@@ -72,13 +72,13 @@ struct Filter {
 
 impl Filter {
     fn new(request: &SubscribeEventsRequest) -> Result<Self, Rejected> {
-        check_types(&request.types, pattern::can_fit)?;
+        check_types(&request.types, pattern::can_match)?;
         Ok(Self { project: request.project.clone(), types: request.types.clone() })
     }
 
     fn matches(&self, event: &RecordedEvent) -> bool {
         let project = event.project.as_ref().map_or("", |project| project.as_str());
-        (self.project.is_empty() || self.project == project) && pattern::fits(event, &self.types)
+        (self.project.is_empty() || self.project == project) && pattern::matches_any(event, &self.types)
     }
 }
 
@@ -190,7 +190,7 @@ mod tests {
         assert!(filter("p", &["runner.started"]).matches(&started));
         assert!(filter("", &["host.*", "runner.*"]).matches(&started));
         for typo in ["run.*", "runner"] {
-            assert!(check_types(&[typo.to_owned()], pattern::can_fit).is_err(), "{typo}");
+            assert!(check_types(&[typo.to_owned()], pattern::can_match).is_err(), "{typo}");
         }
         assert!(!filter("", &["runner.stopped"]).matches(&started));
         assert!(!filter("q", &[]).matches(&started));

@@ -212,7 +212,7 @@ mod tests {
     use std::sync::Arc;
 
     use stratavore_model::{
-        ClusterRecord, FormerCa, Incarnation, LeaseNumbers, Millis, NodeId, Role, RunnerSpec, SecretBytes,
+        ClusterRecord, FormerCa, Incarnation, LeaseSettings, Millis, NodeId, Role, RunnerSpec, SecretBytes,
         TokenRecord, TokenState,
     };
 
@@ -224,7 +224,7 @@ mod tests {
             id: "0123456789abcdef".parse().unwrap(),
             incarnation: Incarnation { n: 1, nonce: [0xab; 16] },
             created_at: Millis(1),
-            lease: LeaseNumbers::default(),
+            lease: LeaseSettings::default(),
             ca_cert_der: vec![1, 255],
             ca_key_der: SecretBytes::new(vec![42; 4]),
             version: 3,

@@ -20,7 +20,7 @@ use crate::convert::{event, id};
 use crate::history::check::Finding;
 use crate::history::error::HistoryError;
 use crate::history::progress_notes::Destination;
-use crate::history::query::{Found, Query, fitting};
+use crate::history::query::{Found, Query, matching_types};
 
 /// Components that can be checked.
 const COMPONENTS: [&str; 3] = ["api", "database", "messaging"];
@@ -133,7 +133,7 @@ impl Api {
         request: DropHistoryRequest,
     ) -> Result<DropHistoryResponse, ApiError> {
         let request_id = request.request_id;
-        let end = self.history.wanted() == Destination::Nowhere;
+        let end = self.history.destination() == Destination::Nowhere;
         let respond = |state: &State, reply: &Reply| {
             let history = state.history();
             let response = DropHistoryResponse {
@@ -252,8 +252,8 @@ impl Api {
     async fn check_api(&self) -> ComponentHealth {
         let began = std::time::Instant::now();
         let finding = match self.confirm_read().await {
-            Ok(()) => Finding::Well("a quorum confirms reads".to_owned()),
-            Err(error) => Finding::Bad(HistoryError::new(
+            Ok(()) => Finding::Healthy("a quorum confirms reads".to_owned()),
+            Err(error) => Finding::Failed(HistoryError::new(
                 format!("reads are not confirmed: {error}"),
                 "look at `stratavore cluster status`",
             )),
@@ -292,7 +292,7 @@ impl Api {
 }
 
 fn query_of(request: ListHistoryRequest) -> Result<Query, Rejected> {
-    check_types(&request.types, |pattern| !fitting(std::slice::from_ref(pattern)).is_empty())?;
+    check_types(&request.types, |pattern| !matching_types(std::slice::from_ref(pattern)).is_empty())?;
     Ok(Query {
         after: request.after.map(id::event_id_of),
         before: request.before.map(id::event_id_of),
@@ -314,7 +314,7 @@ fn detail(name: &str, value: impl ToString) -> HealthDetail {
 /// Turns a healthy finding into a bad one if the server is reachable but the leader's loop is stuck on `blocker`.
 fn with_blocker(finding: Finding, blocker: Option<HistoryError>) -> Finding {
     match (finding, blocker) {
-        (Finding::Well(_), Some(problem)) => Finding::Bad(problem),
+        (Finding::Healthy(_), Some(problem)) => Finding::Failed(problem),
         (finding, _) => finding,
     }
 }
@@ -329,8 +329,8 @@ fn component_health(name: &str, finding: Finding, details: Vec<HealthDetail>) ->
                 ..ComponentHealth::default()
             };
         }
-        Finding::Well(message) => (Health::Well, message, String::new()),
-        Finding::Bad(HistoryError { what, next, .. }) => (Health::Bad, what, next),
+        Finding::Healthy(message) => (Health::Well, message, String::new()),
+        Finding::Failed(HistoryError { what, next, .. }) => (Health::Bad, what, next),
     };
     ComponentHealth { name: name.to_owned(), health: health as i32, message, next, details }
 }

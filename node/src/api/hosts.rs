@@ -24,7 +24,7 @@ impl Api {
     pub(super) fn host(&self, record: &HostRecord, state: &State, lease_ms_left: Option<i64>) -> Host {
         // The lease of a cluster's only host never expires (rule P13 in docs/protocol.md).
         let bounded = record.lease.bound != LeaseBound::Unbounded && record.state == HostState::Ready;
-        let left = record.host_epoch.and_then(|epoch| self.renewals.age(record.id, epoch)).map(|age| {
+        let left = record.host_epoch.and_then(|epoch| self.renewals.silence(record.id, epoch)).map(|age| {
             let left = Duration::from_millis(record.lease.ttl_ms).saturating_sub(age);
             i64::try_from(left.as_millis()).unwrap_or(i64::MAX)
         });

@@ -151,16 +151,16 @@ impl Api {
     ) -> Result<v1::QuestionReply, ApiError> {
         let route = self
             .raft
-            .read(|state| HostRoute::to(state.host(row.host)?, self.node, &self.hub, &self.channels));
+            .read(|state| HostRoute::for_host(state.host(row.host)?, self.node, &self.hub, &self.channels));
         let not_connected =
             || ApiError::HostUnavailable { message: "its host is not connected to any node".into() };
         let stream = stream_header::Request::Question(v1::QuestionStream { id: row.id.clone() });
         let (sender, receiver) =
             route.ok_or_else(not_connected)?.0.open(row.host, who.actor(), stream).await?;
         sender.finish();
-        match receiver.one().await? {
+        match receiver.single_reply().await? {
             host_stream_reply::Reply::Question(reply) => Ok(reply),
-            _ => Err(RelayError::Confused.into()),
+            _ => Err(RelayError::UnexpectedReply.into()),
         }
     }
 

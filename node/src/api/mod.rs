@@ -40,7 +40,7 @@ mod watch;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use stratavore_model::command::REVISED_SINCE;
+use stratavore_model::command::VERSION_6;
 use stratavore_model::{Code, Command, Entry, Millis, NodeId, Rejected, Reply, State};
 use stratavore_proto::v1;
 use stratavore_raft::{Handle, ReadError};
@@ -136,7 +136,7 @@ impl Api {
         let request_id = Some(id::request_id(request_id)?);
         let entry =
             Entry { actor: who.actor().clone(), request_id, at: id::now(), term: None, command: command? };
-        if entry.command.since() >= REVISED_SINCE {
+        if entry.command.since() >= VERSION_6 {
             self.check_finalized("this request").await?;
         }
         let reply = self.placer.propose(entry, MUTATION_TIMEOUT).await?.reply.into_result()?;
@@ -157,12 +157,12 @@ impl Api {
     /// # Errors
     /// Returns `not_finalized` in that case.
     async fn check_finalized(&self, what: &str) -> Result<(), ApiError> {
-        let is_finalized = || self.raft.read(|state| state.is_at(REVISED_SINCE));
+        let is_finalized = || self.raft.read(|state| state.is_at(VERSION_6));
         if is_finalized() || self.prepare_read(None).await.map(|_| is_finalized())? {
             return Ok(());
         }
         let next = "update every node, then run `stratavore cluster finalize`";
-        Err(Rejected::new(Code::NotFinalized, format!("{what} needs cluster version {REVISED_SINCE}"), next)
+        Err(Rejected::new(Code::NotFinalized, format!("{what} needs cluster version {VERSION_6}"), next)
             .into())
     }
 

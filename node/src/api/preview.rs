@@ -59,8 +59,8 @@ fn preview(
     now: Millis,
 ) -> Result<PreviewLaunchResponse, Rejected> {
     let launches: Vec<_> =
-        commands.into_iter().map(|command| preview.ask(person, command)).collect::<Result<_, _>>()?;
-    preview.settle(&launches.concat());
+        commands.into_iter().map(|command| preview.apply_as(person, command)).collect::<Result<_, _>>()?;
+    preview.place_runners(&launches.concat());
     let (state, mut answer) = (&preview.state, PreviewLaunchResponse::default());
     for launch in launches {
         let mut is_explained = false;

@@ -26,7 +26,7 @@ impl Api {
         mut request: CreateProjectRequest,
     ) -> Result<CreateProjectResponse, ApiError> {
         let request_id = std::mem::take(&mut request.request_id);
-        request.time_zone = time_zone::spelled(&request.time_zone)?;
+        request.time_zone = time_zone::canonical_name(&request.time_zone)?;
         if request.max_memory_bytes > 0 || !request.time_zone.is_empty() {
             self.check_finalized("each of --memory-limit and --time-zone").await?;
         }
@@ -83,7 +83,7 @@ impl Api {
             command,
             agent,
             weight,
-            time_zone: time_zone.as_deref().map(time_zone::spelled).transpose()?,
+            time_zone: time_zone.as_deref().map(time_zone::canonical_name).transpose()?,
             isolation: crate::convert::isolation::of("isolation", isolation)?,
         };
         let respond = |state: &State, reply: &Reply| {

@@ -3,7 +3,7 @@
 
 use stratavore_model::quota::{self, Resource, Usage};
 use stratavore_model::runner::QUOTA_REACHED;
-use stratavore_model::{ProjectName, REVISED_SINCE, RunnerId, RunnerRecord, RunnerState, State};
+use stratavore_model::{ProjectName, VERSION_6, RunnerId, RunnerRecord, RunnerState, State};
 use stratavore_proto::v1;
 use stratavore_settings::project::NAME;
 
@@ -34,7 +34,7 @@ impl Api {
         }
         // Until the upgrade is finalized, nodes of the first release may be members, and they would drop this field (rule P22 in
         // docs/protocol.md).
-        if !self.raft.read(|state| may_launch(state) && state.is_at(REVISED_SINCE)) {
+        if !self.raft.read(|state| may_launch(state) && state.is_at(VERSION_6)) {
             wanted.file = None;
             return Ok(Vec::new());
         }

@@ -236,7 +236,7 @@ impl Page {
     }
 
     fn read(&self, state: &State, who: &Authorized<Read>) -> Result<(Vec<Runner>, String), Rejected> {
-        let filter = self.filter.resolve(state)?.seen_with(state, who.roles(state))?;
+        let filter = self.filter.resolve(state)?.restricted_to(state, who.roles(state))?;
         let (mut runners, last) = runner::page(&filter, state, self.after, self.size);
         who.redact(state, &mut runners);
         Ok((runners, last.map(|id| id.to_string()).unwrap_or_default()))

@@ -105,7 +105,7 @@ impl Api {
         request: &ListSessionsRequest,
     ) -> Result<(BTreeMap<Uuid, String>, usize), ApiError> {
         if !request.search.trim().is_empty() {
-            let hits = self.sessions.used().await?.search(&request.search, HITS_MAX).await?;
+            let hits = self.sessions.initialized_store().await?.search(&request.search, HITS_MAX).await?;
             return Ok((
                 hits.into_iter().filter_map(|hit| Some((hit.scope.parse().ok()?, hit.excerpt))).collect(),
                 0,

@@ -89,7 +89,7 @@ impl Api {
         // A new runner counts as running shortly before its host has set up the session. The session's `joint`, its resume point, is set
         // once that is done.
         let is_starting = |state: &State| {
-            let runner = state.session(id).filter(|row| row.joint.is_none()).and_then(|row| row.runner);
+            let runner = state.session(id).filter(|row| row.resume_point.is_none()).and_then(|row| row.runner);
             runner.and_then(|id| state.runner(id)).is_some_and(|runner| runner.state.is_placed())
         };
         let mut applied = self.raft.applied();
@@ -100,7 +100,7 @@ impl Api {
             let row = state.session(id).filter(|row| !row.deleted)?;
             let env = runs_command.then(|| runner::environment(state, who.actor(), &row.project, &row.spec));
             let secrets = stratavore_model::secret::variables(state, who.actor(), &row.project).into_keys();
-            Some((row.joint?.host, row.runner, env.unwrap_or_default(), secrets.collect()))
+            Some((row.resume_point?.host, row.runner, env.unwrap_or_default(), secrets.collect()))
         });
         let (host, runner, env, secrets) = found.ok_or_else(|| {
             Rejected::new(Code::RunnerEnded, "the session is on no host", format!("stratavore resume {id}"))
@@ -155,7 +155,7 @@ impl Api {
             .await?
         {
             host_stream_reply::Reply::Screen(screen) => Ok(screen),
-            _ => Err(RelayError::Confused.into()),
+            _ => Err(RelayError::UnexpectedReply.into()),
         }
     }
 
@@ -195,9 +195,9 @@ impl Api {
         // Record the input before the host replies, since the caller may disconnect without waiting.
         audit.record(how);
         sender.finish();
-        match receiver.one().await? {
+        match receiver.single_reply().await? {
             host_stream_reply::Reply::Input(response) => Ok(response),
-            _ => Err(RelayError::Confused.into()),
+            _ => Err(RelayError::UnexpectedReply.into()),
         }
     }
 }
@@ -235,7 +235,7 @@ async fn request_once(
 ) -> Result<host_stream_reply::Reply, ApiError> {
     let (sender, receiver) = route.open(host, caller, request).await?;
     sender.finish();
-    Ok(receiver.one().await?)
+    Ok(receiver.single_reply().await?)
 }
 
 async fn first_open(
@@ -300,7 +300,7 @@ impl Api {
     }
 
     fn route_to(&self, host: HostId) -> Option<(HostRoute, u64)> {
-        self.raft.read(|state| HostRoute::to(state.host(host)?, self.node, &self.hub, &self.channels))
+        self.raft.read(|state| HostRoute::for_host(state.host(host)?, self.node, &self.hub, &self.channels))
     }
 
     /// Runs `work` for as long as the host keeps the connection on which the stream was opened. When that changes, the client gets an
@@ -411,7 +411,7 @@ fn expected<T>(
     reply: Result<host_stream_reply::Reply, RelayError>,
     kind: impl FnOnce(host_stream_reply::Reply) -> Option<T>,
 ) -> Result<T, ApiError> {
-    let expected = reply.and_then(|reply| kind(reply).ok_or(RelayError::Confused));
+    let expected = reply.and_then(|reply| kind(reply).ok_or(RelayError::UnexpectedReply));
     Ok(expected?)
 }
 

@@ -3,7 +3,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use stratavore_model::command::{REVISED_SINCE, UseTerminal};
+use stratavore_model::command::{VERSION_6, UseTerminal};
 use stratavore_model::{Actor, Command, Entry, RunnerId};
 use stratavore_proto::v1::AttachResponse;
 use stratavore_proto::v1::attach_response::Message;
@@ -26,7 +26,7 @@ pub(super) struct TerminalAudit {
 
 impl TerminalAudit {
     pub(super) fn new(api: &Api, actor: &Actor, runner: Option<RunnerId>) -> Self {
-        let runner = runner.filter(|_| api.raft.read(|state| state.is_at(REVISED_SINCE)));
+        let runner = runner.filter(|_| api.raft.read(|state| state.is_at(VERSION_6)));
         Self {
             placer: api.placer.clone(),
             tasks: api.tasks.clone(),

@@ -63,7 +63,7 @@ impl Api {
     /// Waits until a change of CA is complete, so that the new token is not invalidated by it.
     async fn await_stable_ca(&self) {
         let deadline = Instant::now() + CA_TIMEOUT;
-        let is_changing = |state: &State| ca_is_changing(state, self.raft.stamped(id::now()));
+        let is_changing = |state: &State| ca_is_changing(state, self.raft.leader_time_or(id::now()));
         while self.raft.read(is_changing) && Instant::now() < deadline {
             tokio::time::sleep(POLL_INTERVAL).await;
         }

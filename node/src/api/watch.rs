@@ -35,7 +35,7 @@ pub(super) fn start(
     ended_after: u64,
 ) -> Result<ResponseStream<WatchRunnersResponse>, Rejected> {
     let raft = api.raft.clone();
-    let filter = raft.read(|state| filter.resolve(state)?.seen_with(state, who.roles(state)))?;
+    let filter = raft.read(|state| filter.resolve(state)?.restricted_to(state, who.roles(state)))?;
     let (out, stream) = mpsc::channel(STREAM_QUEUE);
     // Subscribe before the first read, so that no change is missed.
     let changes = raft.changes();
@@ -84,13 +84,13 @@ impl Watch {
     fn drain(&mut self, first: &AppliedBatch) -> Option<(u64, BTreeSet<RunnerId>)> {
         let mut index = first.index;
         let mut runners: BTreeSet<RunnerId> = first.runners.iter().copied().collect();
-        let mut jumped = first.jumped;
+        let mut jumped = first.state_replaced;
         for _ in 0..BATCHES_MAX {
             match self.changes.try_recv() {
                 Ok(batch) => {
                     index = batch.index;
                     runners.extend(batch.runners.iter().copied());
-                    jumped |= batch.jumped;
+                    jumped |= batch.state_replaced;
                 }
                 Err(TryRecvError::Empty | TryRecvError::Closed) => break,
                 Err(TryRecvError::Lagged(_)) => jumped = true,

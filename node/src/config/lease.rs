@@ -4,7 +4,7 @@
 //! afterwards has no effect.
 
 use serde::{Deserialize, Serialize};
-use stratavore_model::LeaseNumbers;
+use stratavore_model::LeaseSettings;
 
 use crate::config::Problem;
 
@@ -33,15 +33,15 @@ pub struct Lease {
 
 impl Default for Lease {
     fn default() -> Self {
-        let LeaseNumbers { ttl_ms, renew_ms, kill_grace_ms, hold_ms, hold_max_ms } = LeaseNumbers::default();
+        let LeaseSettings { ttl_ms, renew_ms, kill_grace_ms, hold_ms, hold_max_ms } = LeaseSettings::default();
         Self { ttl_ms, renew_ms, kill_grace_ms, hold_ms, hold_max_ms }
     }
 }
 
 impl Lease {
-    pub(crate) fn numbers(&self) -> LeaseNumbers {
+    pub(crate) fn numbers(&self) -> LeaseSettings {
         let Self { ttl_ms, renew_ms, kill_grace_ms, hold_ms, hold_max_ms } = *self;
-        LeaseNumbers { ttl_ms, renew_ms, kill_grace_ms, hold_ms, hold_max_ms }
+        LeaseSettings { ttl_ms, renew_ms, kill_grace_ms, hold_ms, hold_max_ms }
     }
 
     pub(crate) fn validate(&self) -> Vec<Problem> {

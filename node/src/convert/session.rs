@@ -11,11 +11,11 @@ use crate::convert::{id, runner};
 macro_rules! summary {
     ($($field:ident),*) => {
         pub(crate) fn summary_of(message: v1::SessionSummary) -> Summary {
-            Summary { $($field: message.$field),* }
+            Summary { has_side_data: message.apart, $($field: message.$field),* }
         }
 
         fn summary_to_proto(summary: Summary) -> v1::SessionSummary {
-            v1::SessionSummary { $($field: summary.$field),* }
+            v1::SessionSummary { apart: summary.has_side_data, $($field: summary.$field),* }
         }
     };
 }
@@ -23,14 +23,14 @@ macro_rules! summary {
 summary! {
     activity, detail, until_ms, own_id, title, model, turns, last_sentence, input_tokens, output_tokens,
     cache_tokens, files_changed, checkpoint, checkpoint_turn, checkpoint_bytes, checkpoint_at_ms,
-    left_out, tree, port, problem, apart, closed, attached, task
+    left_out, tree, port, problem, closed, attached, task
 }
 
 /// Converts a session to its API message. Its state is `found` if it exists only in the session store and not in the replicated state.
 pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
     let owner = record.owner(state);
     // The owner is the session's current runner. Without one, show the host on which the session last ran.
-    let host = owner.and_then(|owner| owner.host).or_else(|| record.joint.map(|joint| joint.host));
+    let host = owner.and_then(|owner| owner.host).or_else(|| record.resume_point.map(|joint| joint.host));
     v1::Session {
         id: record.id.to_string(),
         name: record.name.to_string(),

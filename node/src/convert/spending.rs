@@ -1,7 +1,7 @@
 //! Converts usage reports, budgets and the rate limits of model providers between protobuf messages and the model.
 
 use stratavore_model::spending::{
-    self, Allowance, Ask, Budget, Cost, Item, Limit, LimitWindow, Meter, Reading, SHARED_WAIT_MS, Total,
+    self, Allowance, GrantRequest, Budget, Cost, Item, Limit, LimitWindow, Meter, Reading, SHARED_WAIT_MS, Total,
     Unit, Usage, UsageReport,
 };
 use stratavore_model::{Millis, State};
@@ -85,7 +85,7 @@ pub(crate) fn report_of(report: v1::UsageReport) -> UsageReport {
         account: report.account,
         totals: report.totals.into_iter().map(total_of).collect(),
         unproxied: report.unproxied,
-        ask: report.ask.map(|ask| Ask {
+        ask: report.ask.map(|ask| GrantRequest {
             revision: ask.revision,
             running: cost(ask.running),
             next: cost(ask.next),

@@ -65,8 +65,7 @@ impl Clocks {
     }
 
     /// Records that the clock of `node` showed `wall` at `at`.
-    // RENAME: record_sample
-    pub fn learn(&mut self, node: NodeId, wall: Millis, at: Instant) {
+    pub fn record_sample(&mut self, node: NodeId, wall: Millis, at: Instant) {
         self.samples.insert(node, ClockSample { wall, at });
     }
 
@@ -119,8 +118,7 @@ impl Clocks {
 
     /// The other voters whose clocks are not off.
     #[must_use]
-    // RENAME: accurate_voters
-    pub fn right(&self, own: Millis, now: Instant) -> Vec<NodeId> {
+    pub fn accurate_voters(&self, own: Millis, now: Instant) -> Vec<NodeId> {
         let Some(median) = self.median(own, now) else { return Vec::new() };
         let is_accurate =
             |(node, time): &(NodeId, Millis)| *node != self.me && time.0.abs_diff(median.0) <= OFF_MS;
@@ -138,8 +136,7 @@ pub fn is_off(ahead_ms: i64) -> bool {
 }
 
 /// Formats an offset for a message, such as "3600 s ahead of" or "3600 s behind".
-// RENAME: describe_offset
-pub(crate) fn described(ahead_ms: i64) -> String {
+pub(crate) fn describe_offset(ahead_ms: i64) -> String {
     let side = if ahead_ms < 0 { "behind" } else { "ahead of" };
     format!("{} s {side}", ahead_ms.unsigned_abs() / 1000)
 }
@@ -189,7 +186,7 @@ impl ClockWatch {
             let round = async {
                 let has_enough = self.poll_voters().await;
                 was_off = self.check_own_clock(was_off, &mut notes).await;
-                notes.tell().await;
+                notes.flush().await;
                 if has_enough { PERIOD } else { RETRY }
             };
             let pause = tokio::select! {
@@ -218,7 +215,7 @@ impl ClockWatch {
         let answers = join_all(others.into_iter().map(|voter| self.clock_of(voter))).await;
         let mut clocks = self.clock.lock();
         for (voter, wall, at) in answers.into_iter().flatten() {
-            clocks.learn(voter, wall, at);
+            clocks.record_sample(voter, wall, at);
         }
         clocks.estimates(id::now(), Instant::now()).len() >= SAMPLES_MIN
     }
@@ -238,21 +235,21 @@ impl ClockWatch {
         let off = self.clock.ahead_ms().filter(|ahead| is_off(*ahead));
         match off {
             Some(ahead) if !was_off => {
-                let by = described(ahead);
+                let by = describe_offset(ahead);
                 tracing::error!(clock = %by, "this machine's clock differs from the other voters' clocks: set it");
                 notes.add(NodeNote::ClockOff, format!("its clock is {by} the others'"));
             }
             None if was_off => tracing::info!("this machine's clock is right again"),
             _ => {}
         }
-        if off.is_some() && self.raft.leadership().borrow().me {
+        if off.is_some() && self.raft.leadership().borrow().is_leader {
             self.hand_over().await;
         }
         off.is_some()
     }
 
     async fn hand_over(&self) {
-        let candidates = self.clock.lock().right(id::now(), Instant::now());
+        let candidates = self.clock.lock().accurate_voters(id::now(), Instant::now());
         for voter in candidates {
             match self.raft.transfer_leadership(Some(voter)).await {
                 Ok(leader) => {
@@ -261,7 +258,7 @@ impl ClockWatch {
                 }
                 Err(error) => tracing::info!(%voter, %error, "it cannot lead instead of this node"),
             }
-            if !self.raft.leadership().borrow().me {
+            if !self.raft.leadership().borrow().is_leader {
                 return;
             }
         }
@@ -283,7 +280,7 @@ mod tests {
         let mut clocks = Clocks::new(NodeId(1));
         clocks.set_voters((1..=voters).map(NodeId).collect());
         for (node, wall) in (2..).zip(others) {
-            clocks.learn(NodeId(node), Millis(*wall), at);
+            clocks.record_sample(NodeId(node), Millis(*wall), at);
         }
         clocks
     }
@@ -296,7 +293,7 @@ mod tests {
             let median = if own > TRUE_TIME { TRUE_TIME + 200 } else { TRUE_TIME - 300 };
             assert_eq!(clocks.stamp(Millis(own), now), Millis(median));
             assert!(is_off(clocks.ahead_ms(Millis(own), now).unwrap()));
-            assert_eq!(clocks.right(Millis(own), now), [NodeId(2), NodeId(3)]);
+            assert_eq!(clocks.accurate_voters(Millis(own), now), [NodeId(2), NodeId(3)]);
         }
     }
 
@@ -324,7 +321,7 @@ mod tests {
     fn p4_a_voter_whose_clock_is_off_is_not_asked_to_lead() {
         let now = Instant::now();
         let clocks = clocks(5, &[TRUE_TIME, TRUE_TIME + 2 * HOUR, TRUE_TIME, TRUE_TIME], now);
-        assert_eq!(clocks.right(Millis(TRUE_TIME + HOUR), now), [2, 4, 5].map(NodeId));
+        assert_eq!(clocks.accurate_voters(Millis(TRUE_TIME + HOUR), now), [2, 4, 5].map(NodeId));
     }
 
     #[test]
@@ -342,6 +339,6 @@ mod tests {
         let mut clocks = clocks(4, &[TRUE_TIME, TRUE_TIME, TRUE_TIME], now);
         clocks.set_voters([2, 3, 4].map(NodeId).into());
         assert_eq!(clocks.ahead_ms(Millis(TRUE_TIME - HOUR), now), Some(-3_600_000));
-        assert_eq!(described(-3_600_000), "3600 s behind");
+        assert_eq!(describe_offset(-3_600_000), "3600 s behind");
     }
 }

@@ -28,8 +28,7 @@ const HEARTBEAT_BUCKETS: &[f64] = &[0.000_5, 0.001, 0.002, 0.005, 0.01, 0.025, 0
 
 /// The counters and histograms. Cheap to clone.
 #[derive(Clone)]
-// RENAME: EventMetrics
-pub(crate) struct Counted {
+pub(crate) struct EventMetrics {
     events: Arc<Mutex<BTreeMap<EventKind, u64>>>,
     /// Runners whose start and end came in one report.
     pub(super) brief: Arc<AtomicU64>,
@@ -37,7 +36,7 @@ pub(crate) struct Counted {
     pub(super) heartbeats: Histogram,
 }
 
-impl Counted {
+impl EventMetrics {
     /// # Errors
     /// A name or bucket is not valid, which a test would show.
     pub(crate) fn new() -> Result<Self, prometheus::Error> {

@@ -38,8 +38,7 @@ pub(super) fn family(name: &str, help: &str, kind: MetricType, metrics: Vec<Metr
     family
 }
 
-// RENAME: single_gauge
-pub(crate) fn one(name: &str, help: &str, value: f64) -> MetricFamily {
+pub(crate) fn single_gauge(name: &str, help: &str, value: f64) -> MetricFamily {
     gauge(name, help, [(Vec::new(), value)])
 }
 
@@ -58,8 +57,7 @@ pub(super) fn gauge(
     family(name, help, MetricType::GAUGE, samples.into_iter().map(metric).collect())
 }
 
-// RENAME: counter
-pub(crate) fn total(
+pub(crate) fn counter(
     name: &str,
     help: &str,
     samples: impl IntoIterator<Item = (Vec<LabelPair>, f64)>,

@@ -81,7 +81,7 @@ pub(crate) async fn serve(
 /// Answers the requests of one connection until it ends or is evicted.
 async fn serve_connection(tcp: TcpStream, slot: PreauthSlot, app: Router) {
     let answer = service_fn(|request: Request<Incoming>| {
-        slot.heard();
+        slot.record_activity();
         app.clone().oneshot(request)
     });
     let connection = http1::Builder::new()

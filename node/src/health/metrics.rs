@@ -15,8 +15,8 @@ use stratavore_raft::{Handle, Role};
 use tokio::sync::watch;
 
 use crate::health::clock::{self, Clock};
-use crate::health::counted::Counted;
-use crate::health::family::{count, flag, float, gauge, labels, latency, one, total};
+use crate::health::counted::EventMetrics;
+use crate::health::family::{count, flag, float, gauge, labels, latency, single_gauge, counter};
 use crate::health::quarantine::Quarantine;
 use crate::history::History;
 use crate::identity::admission::Connections;
@@ -34,7 +34,7 @@ pub(crate) struct Metrics {
     pub(crate) history: History,
     pub(crate) notifier: Notifier,
     pub(crate) store: stratavore_store::Store,
-    pub(crate) counted: Counted,
+    pub(crate) counted: EventMetrics,
     pub(crate) quarantine: Quarantine,
     pub(crate) clock: Clock,
     pub(crate) started: Instant,
@@ -53,8 +53,8 @@ impl Metrics {
         families.extend(self.raft.read(state_families));
         let store = self.store.status();
         families.extend([
-            one("stratavore_store_bytes", "Size of this node's store of sessions.", float(store.bytes)),
-            one(
+            single_gauge("stratavore_store_bytes", "Size of this node's store of sessions.", float(store.bytes)),
+            single_gauge(
                 "stratavore_store_unarchived_bytes",
                 "What the archive of sessions still lacks.",
                 float(store.unarchived_bytes),
@@ -77,38 +77,38 @@ impl Metrics {
         let version = labels(&[("version", env!("CARGO_PKG_VERSION"))]);
         vec![
             gauge("stratavore_build_info", "Always 1; the version is a label.", [(version, 1.0)]),
-            one(
+            single_gauge(
                 "stratavore_daemon_uptime_seconds",
                 "Seconds since this node started.",
                 self.started.elapsed().as_secs_f64(),
             ),
-            one(
+            single_gauge(
                 "stratavore_open_connections",
                 "API clients and agents connected to this node.",
                 count(self.connections.len()),
             ),
-            one("stratavore_connected_hosts", "Agents whose gateway is this node.", count(self.hub.len())),
-            one(
+            single_gauge("stratavore_connected_hosts", "Agents whose gateway is this node.", count(self.hub.len())),
+            single_gauge(
                 "stratavore_cert_expiry_seconds",
                 "Unix time at which this node's certificate ends.",
                 float(self.own.borrow().validity().map_or(0, |validity| validity.not_after_unix_s)),
             ),
-            one(
+            single_gauge(
                 "stratavore_quarantined",
                 "1 while this node serves nothing because its state is not the majority's.",
                 flag(self.quarantine.why().is_some()),
             ),
-            one(
+            single_gauge(
                 "stratavore_state_disputed",
                 "1 while states differ and no majority agrees.",
                 flag(self.quarantine.dispute().is_some()),
             ),
-            one(
+            single_gauge(
                 "stratavore_clock_off",
                 "1 while this node's clock is more than 5 s off the voters' median.",
                 flag(self.clock.ahead_ms().is_some_and(clock::is_off)),
             ),
-            total(
+            counter(
                 "stratavore_state_rebuilds_total",
                 "Times this node took another node's state in place of its own.",
                 [(Vec::new(), float(self.quarantine.rebuilds()))],
@@ -120,34 +120,34 @@ impl Metrics {
         let figures = self.raft.metrics();
         let leads = figures.role == Role::Leader;
         vec![
-            one("stratavore_raft_is_leader", "1 while this node leads.", flag(leads)),
-            one("stratavore_raft_term", "The raft term.", float(figures.term)),
-            one(
+            single_gauge("stratavore_raft_is_leader", "1 while this node leads.", flag(leads)),
+            single_gauge("stratavore_raft_term", "The raft term.", float(figures.term)),
+            single_gauge(
                 "stratavore_raft_last_log_index",
                 "Index of the last entry in the log.",
                 float(figures.last_log),
             ),
-            one(
+            single_gauge(
                 "stratavore_raft_committed_index",
                 "Index of the last committed entry.",
                 float(figures.committed),
             ),
-            one(
+            single_gauge(
                 "stratavore_raft_last_applied_index",
                 "Index of the last applied entry.",
                 float(figures.last_applied),
             ),
-            one(
+            single_gauge(
                 "stratavore_raft_snapshot_index",
                 "Index of this node's newest snapshot.",
                 float(figures.snapshot),
             ),
-            one(
+            single_gauge(
                 "stratavore_raft_purged_index",
                 "Index up to which the log was purged.",
                 float(figures.purged),
             ),
-            total(
+            counter(
                 "stratavore_raft_snapshots_installed_total",
                 "Snapshots of a leader's that took the place of this node's state.",
                 [(Vec::new(), float(figures.snapshots_installed))],
@@ -158,12 +158,12 @@ impl Metrics {
                 &figures.commit_latency,
             ),
             latency("stratavore_raft_sync_seconds", "One sync of the raft log.", &figures.sync_latency),
-            total(
+            counter(
                 "stratavore_raft_applied_entries_total",
                 "Entries applied.",
                 [(Vec::new(), float(figures.applied_entries))],
             ),
-            total(
+            counter(
                 "stratavore_raft_apply_defects_total",
                 "Commands that hit a defect and were refused.",
                 [(Vec::new(), float(figures.apply_panics))],
@@ -177,12 +177,12 @@ impl Metrics {
         let event = |kind| self.counted.of(kind);
         let started = event(EventKind::RunnerStarted) + float(self.counted.brief.load(Ordering::Relaxed));
         vec![
-            total(
+            counter(
                 "stratavore_runner_starts_total",
                 "Runners that started, and those that failed, since this node started.",
                 [(result("started"), started), (result("failed"), event(EventKind::RunnerFailed))],
             ),
-            total(
+            counter(
                 "stratavore_join_tokens_total",
                 "Join tokens, since this node started.",
                 [
@@ -191,22 +191,22 @@ impl Metrics {
                     (result("revoked"), event(EventKind::TokenRevoked)),
                 ],
             ),
-            total(
+            counter(
                 "stratavore_agent_reconnects_total",
                 "Connections of agents to this node, the first ones included.",
                 [(Vec::new(), float(self.hub.connections_seen()))],
             ),
-            total(
+            counter(
                 "stratavore_placements_total",
                 "Placements proposed by this node as leader.",
                 [(result("placed"), float(placement.placed)), (result("refused"), float(placement.refused))],
             ),
-            total(
+            counter(
                 "stratavore_placement_rounds_total",
                 "Plans made by this node as leader.",
                 [(Vec::new(), float(placement.rounds))],
             ),
-            total(
+            counter(
                 "stratavore_placement_seconds_total",
                 "Time spent planning by this node as leader.",
                 [(Vec::new(), placement.seconds)],
@@ -240,17 +240,17 @@ fn state_families(state: &State) -> Vec<MetricFamily> {
         gauge("stratavore_runners", "Runners by state.", by_state),
         gauge("stratavore_runners_by_project", "Live runners by project.", by_project),
         gauge("stratavore_sessions", "Sessions by state.", sessions),
-        one("stratavore_questions_open", "Questions that wait for an answer.", count(open_questions)),
-        total("stratavore_tokens_used_total", "Tokens that sessions were charged.", tokens),
+        single_gauge("stratavore_questions_open", "Questions that wait for an answer.", count(open_questions)),
+        counter("stratavore_tokens_used_total", "Tokens that sessions were charged.", tokens),
         gauge("stratavore_host_up", "1 while the host is ready.", up),
         gauge(
             "stratavore_host_capacity",
             "Capacity of all hosts, and what runners take of it.",
             capacity(state),
         ),
-        one("stratavore_queue_length", "Runners that wait for a host.", count(state.queue().len())),
-        one("stratavore_events_kept", "Events in the replicated event log.", float(events.count)),
-        one("stratavore_events_bytes", "Encoded size of the replicated event log.", float(events.bytes)),
+        single_gauge("stratavore_queue_length", "Runners that wait for a host.", count(state.queue().len())),
+        single_gauge("stratavore_events_kept", "Events in the replicated event log.", float(events.count)),
+        single_gauge("stratavore_events_bytes", "Encoded size of the replicated event log.", float(events.bytes)),
     ]
 }
 

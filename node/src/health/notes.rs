@@ -36,8 +36,7 @@ impl NodeNotes {
     }
 
     /// Sends the queued notes, in order, as far as that succeeds now. A note whose answer is lost is sent twice.
-    // RENAME: flush
-    pub(crate) async fn tell(&mut self) {
+    pub(crate) async fn flush(&mut self) {
         while let Some((what, text)) = self.pending.front().cloned() {
             let command = Command::NoteNode(NoteNode { node: self.node, what, text });
             let actor = Actor::Node(self.node);

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::health::notes::NodeNotes;
-use crate::link::hub::{Cut, Hub};
+use crate::link::hub::{CloseReason, Hub};
 
 /// The interval between comparisons. They are cheap, but corruption is too rare to check more often.
 const PERIOD: Duration = Duration::from_secs(60);
@@ -174,15 +174,14 @@ fn report_quarantine(notes: &mut NodeNotes, why: &str) {
 }
 
 /// The task that compares digests, and starts and ends this node's quarantine.
-// RENAME: QuarantineGuard
-pub(crate) struct Guard {
+pub(crate) struct QuarantineGuard {
     pub(crate) node: NodeId,
     pub(crate) raft: Handle,
     pub(crate) hub: Hub,
     pub(crate) quarantine: Quarantine,
 }
 
-impl Guard {
+impl QuarantineGuard {
     /// Runs until cancelled.
     pub(crate) async fn run(self, stop: CancellationToken) -> Result<(), Infallible> {
         let mut notes = NodeNotes::new(self.node, self.raft.clone());
@@ -207,7 +206,7 @@ impl Guard {
 
     async fn check_once(&self, checks: u32, notes: &mut NodeNotes) -> Duration {
         let pause = self.compare(checks, notes).await;
-        notes.tell().await;
+        notes.flush().await;
         pause
     }
 
@@ -253,12 +252,12 @@ impl Guard {
     async fn enter(&self, why: &str) {
         self.quarantine.why.send_replace(Some(why.to_owned()));
         self.raft.set_may_lead(false);
-        let leads = self.raft.leadership().borrow().me;
+        let leads = self.raft.leadership().borrow().is_leader;
         if leads && let Err(error) = self.raft.transfer_leadership(None).await {
             tracing::warn!(%error, "a quarantined node still leads");
         }
         for link in self.hub.all() {
-            link.cut(Cut::Quarantined);
+            link.close(CloseReason::Quarantined);
         }
     }
 
@@ -296,7 +295,7 @@ mod tests {
             majority: (!agree.is_empty()).then_some([1; 32]),
             agree: nodes(agree),
             differ: nodes(differ),
-            silent: nodes(&[]),
+            without_digest: nodes(&[]),
             disputed,
         }
     }

@@ -71,8 +71,7 @@ struct Confirmed {
 #[derive(Debug)]
 pub(crate) struct Settled {
     pub(crate) message: Message,
-    // RENAME: outcome
-    pub(crate) fate: PublishOutcome,
+    pub(crate) outcome: PublishOutcome,
 }
 
 /// The broker's answer.
@@ -113,8 +112,7 @@ impl Broker {
     }
 
     /// Sends to this queue alone. The default exchange finds it by the header `BCC`, so messages keep their routing keys.
-    // RENAME: for_queue
-    pub(crate) fn only_for(self, queue: &str) -> Self {
+    pub(crate) fn for_queue(self, queue: &str) -> Self {
         Self { exchange: "".into(), queue: Some(queue.to_owned()), ..self }
     }
 
@@ -251,7 +249,7 @@ impl Broker {
             (false, true) => PublishOutcome::Refused,
             (false, false) => PublishOutcome::Routed,
         };
-        Settled { message, fate }
+        Settled { message, outcome: fate }
     }
 
     /// Whether nothing waits for a confirm.

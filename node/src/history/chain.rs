@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 
-use stratavore_model::{BEGINNING, EventId, Link, RecordedEvent};
+use stratavore_model::{CHAIN_START, EventId, Link, RecordedEvent};
 
 /// Where the chain breaks.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,7 +54,7 @@ impl Chain {
         expected: impl IntoIterator<Item = (EventId, Option<Link>)>,
     ) -> Self {
         Self {
-            before: Predecessor::Link(link.unwrap_or(BEGINNING)),
+            before: Predecessor::Link(link.unwrap_or(CHAIN_START)),
             begun: link.is_some(),
             incarnation: u64::MAX,
             expected: expected.into_iter().collect(),
@@ -71,14 +71,12 @@ impl Chain {
     }
 
     /// Whether `id` belongs to a later incarnation than the previous event.
-    // RENAME: starts_new_incarnation
-    pub(crate) fn is_raised_by(&self, id: EventId) -> bool {
+    pub(crate) fn starts_new_incarnation(&self, id: EventId) -> bool {
         self.incarnation < id.incarnation
     }
 
     /// Allows the next event to continue from one of `links`, or to begin the chain.
-    // RENAME: allow_predecessors
-    pub(crate) fn branches(&mut self, mut links: Vec<Link>) {
+    pub(crate) fn allow_predecessors(&mut self, mut links: Vec<Link>) {
         // Also allow the last link seen. `links` misses it if that incarnation ended before its progress was
         // recorded in Postgres.
         if let Predecessor::Link(last) = self.before {
@@ -111,7 +109,7 @@ impl Chain {
             None if self.begun => return Err(Break::Altered(event.id)),
             None => {
                 self.uncovered += 1;
-                self.before = Predecessor::Link(BEGINNING);
+                self.before = Predecessor::Link(CHAIN_START);
             }
             Some(link) => {
                 if !self.follows(event, &link) {
@@ -147,7 +145,7 @@ impl Chain {
             Predecessor::Anything => true,
             Predecessor::Link(before) => event.link_after(before) == *link,
             Predecessor::OneOf(links) => {
-                links.iter().chain([&BEGINNING]).any(|before| event.link_after(before) == *link)
+                links.iter().chain([&CHAIN_START]).any(|before| event.link_after(before) == *link)
             }
         }
     }
@@ -168,7 +166,7 @@ mod tests {
 
     /// Ten events: two without links, then eight that form a chain.
     fn log() -> Vec<RecordedEvent> {
-        let mut before = BEGINNING;
+        let mut before = CHAIN_START;
         let mut events: Vec<_> = (1..=10).map(|index| event(index, EventKind::QuotaSet)).collect();
         for event in &mut events[2..] {
             before = event.link_after(&before);
@@ -234,8 +232,8 @@ mod tests {
         raised.id.incarnation = 2;
         raised.link = Some(raised.link_after(&log[4].link.unwrap()));
         let mut chain = verified(Chain::after(None, None), &log).unwrap();
-        assert!(chain.is_raised_by(raised.id));
-        chain.branches(vec![log[4].link.unwrap()]);
+        assert!(chain.starts_new_incarnation(raised.id));
+        chain.allow_predecessors(vec![log[4].link.unwrap()]);
         chain.event(&raised).unwrap();
     }
 }

@@ -26,10 +26,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(8);
 pub(crate) enum Finding {
     /// Not configured.
     Off(String),
-    // RENAME: Healthy
-    Well(String),
-    // RENAME: Failed
-    Bad(HistoryError),
+    Healthy(String),
+    Failed(HistoryError),
 }
 
 /// Checks the servers that a configuration names, for `--config-check`; returns one line per finding.
@@ -44,8 +42,8 @@ pub async fn servers(config: &Config) -> Result<String, Failure> {
     for (name, finding) in found {
         match finding {
             Finding::Off(_) => {}
-            Finding::Well(message) => lines.push_str(&format!("{name}: {message}\n")),
-            Finding::Bad(problem) => problems.push((format!("{name}: {}", problem.what), problem.next)),
+            Finding::Healthy(message) => lines.push_str(&format!("{name}: {message}\n")),
+            Finding::Failed(problem) => problems.push((format!("{name}: {}", problem.what), problem.next)),
         }
     }
     let Some((_, next)) = problems.first() else { return Ok(lines) };
@@ -86,15 +84,15 @@ impl History {
                     "connected, schema version {version} of {NEWEST}: the leader brings it up to date"
                 ),
             };
-            schema::may_change(&mut database, settings).await?;
+            schema::check_ddl_rights(&mut database, settings).await?;
             found.extend(database.without_tls.as_ref().map(|why| format!("; {why}")));
             database.close().await;
             Ok::<_, Fault>(found)
         });
         match tokio::time::timeout(CHECK_TIMEOUT, checked).await {
-            Ok(Ok(found)) => Finding::Well(found),
-            Ok(Err(fault)) => Finding::Bad(fault.explain(settings)),
-            Err(_) => Finding::Bad(super::database::silent(settings)),
+            Ok(Ok(found)) => Finding::Healthy(found),
+            Ok(Err(fault)) => Finding::Failed(fault.explain(settings)),
+            Err(_) => Finding::Failed(super::database::timeout_error(settings)),
         }
     }
 
@@ -107,9 +105,9 @@ impl History {
         match Broker::connect(settings, String::new(), String::new()).await {
             Ok(broker) => {
                 broker.close().await;
-                Finding::Well(format!("connected, exchange {} is there", settings.exchange))
+                Finding::Healthy(format!("connected, exchange {} is there", settings.exchange))
             }
-            Err(problem) => Finding::Bad(problem),
+            Err(problem) => Finding::Failed(problem),
         }
     }
 

@@ -43,8 +43,7 @@ pub(crate) struct LogFacts {
     /// The oldest kept event.
     pub(crate) oldest: EventId,
     /// The last trimmed event, if any.
-    // RENAME: trimmed_upto
-    pub(crate) cut_upto: Option<EventId>,
+    pub(crate) trimmed_upto: Option<EventId>,
     /// The time since this incarnation began.
     pub(crate) age_ms: u64,
     /// Whether the log has the cursor's event, or that event is the last one trimmed.
@@ -59,9 +58,8 @@ pub(crate) struct LogFacts {
 
 impl LogFacts {
     /// Whether events after `at` have been trimmed.
-    // RENAME: is_trimmed_after
-    pub(crate) fn is_cut_behind(&self, at: EventId) -> bool {
-        self.cut_upto.is_some_and(|cut| at < cut)
+    pub(crate) fn is_trimmed_after(&self, at: EventId) -> bool {
+        self.trimmed_upto.is_some_and(|cut| at < cut)
     }
 }
 
@@ -98,7 +96,7 @@ pub(crate) fn check_cluster(rows: &[CursorRow], cluster: &str) -> Result<(), His
 
 /// Whether this cluster has written the row, as far as its log can tell.
 pub(crate) fn is_ours(row: &CursorRow, log: &LogFacts) -> bool {
-    row.incarnation == log.incarnation && !log.other_link && (log.has_cursor || log.is_cut_behind(row.at))
+    row.incarnation == log.incarnation && !log.other_link && (log.has_cursor || log.is_trimmed_after(row.at))
 }
 
 /// Decides from all rows of the cursor table.
@@ -153,7 +151,7 @@ fn foreign_cursor_error(row: &CursorRow, log: &LogFacts) -> HistoryError {
 }
 
 fn resume(row: &CursorRow, log: &LogFacts) -> Begin {
-    let gap = log.is_cut_behind(row.at);
+    let gap = log.is_trimmed_after(row.at);
     let was_discarded = gap && log.dropped.is_some_and(|dropped| row.at < dropped);
     if row.rebuild_requested || was_discarded {
         return Begin::Rebuild { gap };
@@ -195,7 +193,7 @@ mod tests {
         LogFacts {
             incarnation: 1,
             oldest: id(1, 1),
-            cut_upto: None,
+            trimmed_upto: None,
             age_ms: 1000,
             has_cursor: true,
             other_link: false,
@@ -223,7 +221,7 @@ mod tests {
     #[test]
     fn p27_a_cursor_before_the_kept_events_stops_and_suggests_a_rebuild() {
         let cut =
-            LogFacts { oldest: id(1, 50), cut_upto: Some(id(1, 49)), has_cursor: false, ..complete_log() };
+            LogFacts { oldest: id(1, 50), trimmed_upto: Some(id(1, 49)), has_cursor: false, ..complete_log() };
         let problem = expect_stop(begin(&[row(1, id(1, 7))], "c", &cut));
         assert!(problem.stalled && problem.next.contains("stratavore history rebuild"), "{problem}");
         let asked = CursorRow { rebuild_requested: true, ..row(1, id(1, 7)) };

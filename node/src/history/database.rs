@@ -49,7 +49,7 @@ impl Database {
     pub(crate) async fn connect(settings: &Postgresql) -> Result<Self, HistoryError> {
         let options = options(settings).await?;
         let opening = tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(Self::open(options, settings)));
-        match opening.await.map_err(|_| silent(settings))? {
+        match opening.await.map_err(|_| timeout_error(settings))? {
             Ok((database, true)) => Ok(database),
             Ok((_, false)) => Err(HistoryError::new(
                 format!("Postgres at {} is a read-only replica", host_port(settings)),
@@ -96,7 +96,7 @@ impl Database {
 
     /// Runs one statement as a transaction, within a time limit.
     pub(crate) async fn rows(&mut self, statement: Statement) -> Result<Vec<PgRow>, sqlx::Error> {
-        bounded(Box::pin(async {
+        with_timeout(Box::pin(async {
             let mut tx = self.begin("").await?;
             let rows = statement.fetch_all(&mut *tx).await?;
             tx.commit().await?;
@@ -118,8 +118,7 @@ impl Database {
 
 /// Adds a time limit to a database call. The driver sets no TCP keepalive, so a dead server would otherwise
 /// block it for ever.
-// RENAME: with_timeout
-pub(crate) async fn bounded<T>(call: impl Future<Output = Result<T, sqlx::Error>>) -> Result<T, sqlx::Error> {
+pub(crate) async fn with_timeout<T>(call: impl Future<Output = Result<T, sqlx::Error>>) -> Result<T, sqlx::Error> {
     tokio::time::timeout(ANSWER_TIMEOUT, call).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
 }
 
@@ -151,8 +150,7 @@ impl Fault {
     }
 }
 
-// RENAME: permission_error
-pub(crate) fn no_right(settings: &Postgresql, why: &str) -> HistoryError {
+pub(crate) fn permission_error(settings: &Postgresql, why: &str) -> HistoryError {
     HistoryError::stalled(
         format!("user {:?} may not do that in database {}: {why}", settings.user, settings.database),
         "make that user the owner of the database and of its tables",
@@ -203,8 +201,7 @@ fn has_code(error: &sqlx::Error, code: &str) -> bool {
     error.as_database_error().and_then(|error| error.code()).is_some_and(|found| found == code)
 }
 
-// RENAME: timeout_error
-pub(crate) fn silent(settings: &Postgresql) -> HistoryError {
+pub(crate) fn timeout_error(settings: &Postgresql) -> HistoryError {
     unreachable_error(settings, "it does not answer")
 }
 
@@ -231,7 +228,7 @@ pub(crate) fn explain(error: &sqlx::Error, settings: &Postgresql) -> HistoryErro
                 )
             })
         }
-        sqlx::Error::Io(error) if error.kind() == io::ErrorKind::TimedOut => silent(settings),
+        sqlx::Error::Io(error) if error.kind() == io::ErrorKind::TimedOut => timeout_error(settings),
         sqlx::Error::Io(error) => unreachable_error(settings, &error.to_string()),
         sqlx::Error::Database(error) => explain_refusal(error.downcast_ref::<PgDatabaseError>(), settings),
         error => HistoryError::new(
@@ -257,7 +254,7 @@ fn explain_refusal(error: &PgDatabaseError, settings: &Postgresql) -> HistoryErr
             format!("there is no database {database} at {}", host_port(settings)),
             "create it (createdb), or correct database.postgresql.database",
         ),
-        "42501" => return no_right(settings, error.message()),
+        "42501" => return permission_error(settings, error.message()),
         // PgBouncer has this one code for all its refusals.
         "08P01" => (
             format!(

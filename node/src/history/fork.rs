@@ -15,7 +15,7 @@ use crate::history::cursor::{self, CursorRow};
 use crate::history::database::{Database, Fault, Statement, statement};
 use crate::history::reader::unreadable;
 use crate::history::sql;
-use crate::history::store::{self, number};
+use crate::history::store::{self, to_bigint};
 
 impl From<EventError> for Fault {
     fn from(error: EventError) -> Self {
@@ -32,7 +32,7 @@ pub(crate) fn event_at(raft: &Handle, id: EventId) -> Result<Option<RecordedEven
 pub(crate) fn is_ours(raft: &Handle, id: EventId, link: Option<Link>) -> Result<Option<bool>, EventError> {
     Ok(match event_at(raft, id)? {
         Some(event) => Some(event.link == link),
-        None => (raft.events_cut_upto()? < Some(id)).then_some(false),
+        None => (raft.events_trimmed_upto()? < Some(id)).then_some(false),
     })
 }
 
@@ -71,8 +71,7 @@ pub(crate) struct Fork {
     /// The id and link of the last shared event.
     pub(crate) shared: (EventId, Option<Link>),
     /// The incarnation whose cursor is active.
-    // RENAME: active_incarnation
-    pub(crate) holder: Option<u64>,
+    pub(crate) active_incarnation: Option<u64>,
     /// Whether any rows must be displaced.
     pub(crate) displaces: bool,
     incarnation: u64,
@@ -98,7 +97,7 @@ impl Fork {
             && last.incarnation < later
         {
             later = last.incarnation;
-            continued.push(number(later));
+            continued.push(to_bigint(later));
         }
         for row in cursors.iter().filter(|row| row.incarnation < incarnation) {
             let index = match raft.newest_event_upto(end_of(row.incarnation))? {
@@ -111,7 +110,7 @@ impl Fork {
             last_indexes.push((row.incarnation, index));
         }
         let holder = cursor::active(cursors).map(|row| row.incarnation);
-        let fork = Self { shared, holder, displaces: false, incarnation, continued, last_indexes };
+        let fork = Self { shared, active_incarnation: holder, displaces: false, incarnation, continued, last_indexes };
         let displaces = !database.rows(fork.bind_displaced_range(sql::ANY_TO_DISPLACE)).await?.is_empty();
         Ok(Self { displaces, ..fork })
     }
@@ -123,14 +122,13 @@ impl Fork {
             .bind(after.0)
             .bind(after.1)
             .bind(after.2)
-            .bind(number(self.incarnation))
+            .bind(to_bigint(self.incarnation))
             .bind(&self.continued)
     }
 
     /// Abandons the other history. The caller must hold the cursor's lock. Returns false if the other copy
     /// has written since, so that the fork must be found again.
-    // RENAME: abandon_other_history
-    pub(crate) async fn leave(&self, tx: &mut PgConnection) -> Result<bool, sqlx::Error> {
+    pub(crate) async fn abandon_other_history(&self, tx: &mut PgConnection) -> Result<bool, sqlx::Error> {
         if self.displaces {
             statement(sql::ALLOW_DISPLACING).execute(&mut *tx).await?;
             self.bind_displaced_range(sql::DISPLACE_EVENTS).execute(&mut *tx).await?;
@@ -141,8 +139,8 @@ impl Fork {
         self.bind_displaced_range(sql::DISPLACE_CURSORS).execute(&mut *tx).await?;
         for (incarnation, index) in &self.last_indexes {
             statement(sql::ABANDON_CURSOR)
-                .bind(number(*incarnation))
-                .bind(number(*index))
+                .bind(to_bigint(*incarnation))
+                .bind(to_bigint(*index))
                 .execute(&mut *tx)
                 .await?;
         }

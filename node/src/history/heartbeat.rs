@@ -16,7 +16,7 @@ use crate::config::messaging::Rabbitmq;
 use crate::convert::id;
 use crate::history::envelope::rfc3339;
 use crate::history::error::HistoryError;
-use crate::history::progress::Pause;
+use crate::history::progress::Backoff;
 use crate::history::{History, broker};
 use crate::link::hub::Hub;
 
@@ -50,7 +50,7 @@ impl History {
             return;
         }
         let publishing = async {
-            let mut backoff = Pause::default();
+            let mut backoff = Backoff::default();
             loop {
                 let ended = publish(settings, &raft, &hub, &mut backoff).await;
                 tracing::debug!(?ended, "heartbeats pause");
@@ -68,7 +68,7 @@ async fn publish(
     settings: &Rabbitmq,
     raft: &Handle,
     hub: &Hub,
-    backoff: &mut Pause,
+    backoff: &mut Backoff,
 ) -> Result<std::convert::Infallible, HistoryError> {
     // Keep the connection in a variable, since dropping it would close the channel.
     let (_connection, channel) = broker::open(settings, false).await?;

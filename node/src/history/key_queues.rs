@@ -99,8 +99,7 @@ struct KeyQueue {
 
 /// How far delivery has progressed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-// RENAME: DeliveryProgress
-pub(crate) struct Reached {
+pub(crate) struct DeliveryProgress {
     /// Every message up to here was delivered, or belongs to a key that the broker has refused.
     pub(crate) tried: EventId,
     /// The position from which another relay would resume: an id, and the keys that lag behind it.
@@ -131,8 +130,7 @@ pub(crate) struct KeyQueues {
 
 impl KeyQueues {
     /// Creates empty queues for a relay that resumes from `cursor`.
-    // RENAME: resuming_from
-    pub(crate) fn behind(cursor: &RelayCursor) -> Self {
+    pub(crate) fn resuming_from(cursor: &RelayCursor) -> Self {
         Self {
             lagging_at_start: cursor.held.iter().map(|held| held.key.clone()).collect(),
             ..Self::default()
@@ -140,7 +138,7 @@ impl KeyQueues {
     }
 
     /// The delivery progress, given that the log was read up to `read_upto`.
-    pub(crate) fn reached(&self, read_upto: EventId) -> Reached {
+    pub(crate) fn reached(&self, read_upto: EventId) -> DeliveryProgress {
         let mut upto = read_upto;
         let mut held = Vec::new();
         for (key, key_queue) in &self.key_queues {
@@ -158,7 +156,7 @@ impl KeyQueues {
             let unnamed = held.split_off(KEYS_NAMED_MAX);
             upto = unnamed.first().map_or(upto, |first| upto.min(first.first.previous()));
         }
-        Reached { tried, cursor: RelayCursor { upto, held } }
+        DeliveryProgress { tried, cursor: RelayCursor { upto, held } }
     }
 
     /// The number of messages in memory, and the age of the oldest at the Unix time `now_ms`.
@@ -184,8 +182,7 @@ impl KeyQueues {
     }
 
     /// Whether another page may be read.
-    // RENAME: has_capacity
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         self.held < HELD_MAX && self.waiting.len() < WAITING_MAX
     }
 
@@ -413,7 +410,7 @@ mod tests {
         key_queues.confirmed("b");
         assert_eq!(key_queues.reached(id(4)).cursor, RelayCursor { upto: id(4), held });
         // A new relay resumes from that cursor, and treats the key as lagging until it has caught up.
-        let mut next = KeyQueues::behind(&key_queues.reached(id(4)).cursor);
+        let mut next = KeyQueues::resuming_from(&key_queues.reached(id(4)).cursor);
         next.add_page(vec![message("a", 1), message("d", 5)]);
         send_all(&mut next);
         next.confirmed("d");
@@ -441,7 +438,7 @@ mod tests {
         let mut key_queues = KeyQueues::default();
         key_queues.add_page((0..2_000).map(|n| message(&format!("k{n}"), n)).collect());
         assert_eq!(send_all(&mut key_queues).len(), IN_FLIGHT_MAX);
-        assert!(key_queues.has_room());
+        assert!(key_queues.has_capacity());
         key_queues.confirmed("k0");
         assert_eq!(send_all(&mut key_queues).len(), 1);
     }

@@ -10,7 +10,7 @@ use stratavore_model::{EventId, Millis};
 use stratavore_raft::Handle;
 
 use crate::convert::id;
-use crate::health::family::{labels, one, total};
+use crate::health::family::{labels, single_gauge, counter};
 use crate::history::History;
 use crate::history::key_queues::Message;
 use crate::history::progress_notes::Destination;
@@ -19,8 +19,7 @@ use crate::history::progress_notes::Destination;
 const CONFIRM_BUCKETS: &[f64] = &[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0, 30.0, 300.0, 3600.0];
 
 /// The counters and the histogram that the projector and the relay update as they work.
-// RENAME: HistoryCounters
-pub(crate) struct Counted {
+pub(crate) struct HistoryCounters {
     events: AtomicU64,
     delivered: AtomicU64,
     refused: AtomicU64,
@@ -28,7 +27,7 @@ pub(crate) struct Counted {
     confirms: Histogram,
 }
 
-impl Counted {
+impl HistoryCounters {
     pub(crate) fn new() -> Result<Self, prometheus::Error> {
         let confirms = Histogram::with_opts(
             HistogramOpts::new(
@@ -69,17 +68,17 @@ impl History {
     /// Builds the metric families for one scrape.
     pub(crate) fn families(&self, raft: &Handle) -> Vec<MetricFamily> {
         let now = self.shared.now();
-        if !now.leads || self.wanted() == Destination::Nowhere {
+        if !now.leads || self.destination() == Destination::Nowhere {
             return Vec::new();
         }
         let backlog = raft.read(stratavore_model::State::backlog);
         let mut families = vec![
-            one(
+            single_gauge(
                 "stratavore_history_backlog_bytes",
                 "Bytes of the event log that Postgres, or without it the broker, does not have, as last noted.",
                 backlog.bytes as f64,
             ),
-            one(
+            single_gauge(
                 "stratavore_history_backlog_bytes_max",
                 "Bound of that backlog; launches are refused from three quarters on.",
                 backlog.bytes_max as f64,
@@ -105,22 +104,22 @@ impl History {
         let since = now.projected.map_or(0, |projected| raft.read(|state| state.now()).since(projected.at));
         let lag_seconds = if behind { since as f64 / 1000.0 } else { 0.0 };
         vec![
-            one(
+            single_gauge(
                 "stratavore_projection_lag_index",
                 "Log entries whose events are not in Postgres yet.",
                 lag as f64,
             ),
-            one(
+            single_gauge(
                 "stratavore_projection_lag_seconds",
                 "Age of the newest event in Postgres while others wait.",
                 lag_seconds,
             ),
-            one(
+            single_gauge(
                 "stratavore_projection_held",
                 "1 while projection into Postgres waits for something; health says for what.",
                 f64::from(u8::from(now.projector.is_some())),
             ),
-            total(
+            counter(
                 "stratavore_projected_events_total",
                 "Events that this node wrote to Postgres.",
                 [(Vec::new(), read(&counted.events))],
@@ -133,27 +132,27 @@ impl History {
         let counted = self.shared.counted();
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed) as f64;
         let mut families = vec![
-            one(
+            single_gauge(
                 "stratavore_outbox_depth",
                 "Messages that the broker has not confirmed.",
                 now.outbox.depth as f64,
             ),
-            one(
+            single_gauge(
                 "stratavore_outbox_parked",
                 "Messages that were given up for a queue that keeps refusing them.",
                 now.parked as f64,
             ),
-            one(
+            single_gauge(
                 "stratavore_outbox_oldest_seconds",
                 "Age of the oldest message that the broker has not confirmed.",
                 now.outbox.oldest_ms as f64 / 1000.0,
             ),
-            one(
+            single_gauge(
                 "stratavore_relay_held",
                 "1 while the relay to RabbitMQ waits for something; health says for what.",
                 f64::from(u8::from(now.relay.is_some())),
             ),
-            total(
+            counter(
                 "stratavore_outbox_published_total",
                 "Messages that the broker confirmed, and refusals and returns.",
                 [

@@ -53,7 +53,7 @@ use tokio_util::sync::CancellationToken;
 use crate::config::Config;
 use crate::config::database::Postgresql;
 use crate::config::messaging::Rabbitmq;
-use crate::history::progress::Shared;
+use crate::history::progress::ExportStatus;
 use crate::history::progress_notes::Destination;
 use crate::history::projector::Projector;
 use crate::history::relay::Relay;
@@ -67,7 +67,7 @@ const EMBEDDED_BYTES: u64 = 1 << 30;
 #[derive(Clone)]
 pub(crate) struct History {
     settings: Arc<Settings>,
-    pub(crate) shared: Shared,
+    pub(crate) shared: ExportStatus,
 }
 
 /// What the configuration says.
@@ -94,7 +94,7 @@ impl History {
         let rabbitmq = config.messaging.rabbitmq.clone();
         let bytes_max = config.history.backlog_bytes_max;
         let settings = Settings { postgresql, rabbitmq, keep, bytes_max, started: crate::convert::id::now() };
-        Ok(Self { settings: Arc::new(settings), shared: Shared::new()? })
+        Ok(Self { settings: Arc::new(settings), shared: ExportStatus::new()? })
     }
 
     /// Whether Postgres serves queries; otherwise the cluster's event log does.
@@ -113,8 +113,7 @@ impl History {
     }
 
     /// Where events are exported to, and how far that has progressed.
-    // RENAME: destination
-    pub(crate) fn wanted(&self) -> Destination {
+    pub(crate) fn destination(&self) -> Destination {
         let now = self.shared.now();
         if self.is_projected() {
             Destination::InPostgres(now.projected)
@@ -134,7 +133,7 @@ impl History {
     pub(crate) fn retention(&self, raft: &Handle) -> EventRetention {
         let keep = self.settings.keep;
         if self.is_projected() {
-            return raft.read(|state| retention::behind(state, self.shared.projected(), keep));
+            return raft.read(|state| retention::limits(state, self.shared.projected(), keep));
         }
         EventRetention { age_ms: keep.age_ms, count: keep.count, bytes: EMBEDDED_BYTES }
     }

@@ -13,7 +13,7 @@ use crate::history::History;
 use crate::history::database::{self, Database};
 use crate::history::error::HistoryError;
 use crate::history::key_queues::{Depth, Failed, KeyQueues, Message, REFILL_ROWS};
-use crate::history::outbox_table::{self, Done};
+use crate::history::outbox_table::{self, FinishedMessage};
 
 /// The most messages in one read.
 const PAGE: usize = 1_000;
@@ -47,7 +47,7 @@ impl Outbox {
     pub(crate) fn key_queues(&self) -> KeyQueues {
         match self {
             Self::Postgres { .. } => KeyQueues::default(),
-            Self::Log { cursor, .. } => KeyQueues::behind(cursor),
+            Self::Log { cursor, .. } => KeyQueues::resuming_from(cursor),
         }
     }
 
@@ -63,7 +63,7 @@ impl Outbox {
                 Ok(Page { messages, upto, more })
             }
             Self::Log { raft, cursor } => {
-                let events = read(raft, Some(after.unwrap_or_else(|| first_wanted(cursor))))?;
+                let events = read(raft, Some(after.unwrap_or_else(|| resume_position(cursor))))?;
                 let (upto, more) = (events.last().map(|last| last.id), events.len() == PAGE);
                 let messages =
                     events.iter().map(Message::of).filter(|message| is_undelivered(cursor, message));
@@ -96,7 +96,7 @@ impl Outbox {
     ///
     /// # Errors
     /// The outbox cannot be written: the messages are sent again.
-    pub(crate) async fn mark(&mut self, confirmed: &[Done], failed: &[Failed]) -> Result<(), HistoryError> {
+    pub(crate) async fn mark(&mut self, confirmed: &[FinishedMessage], failed: &[Failed]) -> Result<(), HistoryError> {
         let Self::Postgres { connection, settings } = self else { return Ok(()) };
         if !confirmed.is_empty() {
             explain_errors(settings, connection.rows(outbox_table::mark_delivered(confirmed))).await?;
@@ -157,14 +157,13 @@ impl History {
     /// The broker's progress according to the replicated state, used when there is no outbox table.
     pub(crate) fn relay_cursor(&self, raft: &Handle) -> RelayCursor {
         let noted = raft.read(|state| state.history().map(|row| row.relay.clone().unwrap_or_default()));
-        noted.unwrap_or_else(|| RelayCursor { upto: self.before_messaging(raft), held: Vec::new() })
+        noted.unwrap_or_else(|| RelayCursor { upto: self.messaging_start(raft), held: Vec::new() })
     }
 
     /// The event after which publishing starts when a broker is first configured: the last one from before
     /// this node started. If the cluster had no project then, it counts as new, and all its events are
     /// published.
-    // RENAME: messaging_start
-    pub(crate) fn before_messaging(&self, raft: &Handle) -> EventId {
+    pub(crate) fn messaging_start(&self, raft: &Handle) -> EventId {
         let started = self.settings.started;
         let near = raft.read(|state| {
             state.projects().find(|project| project.created_at < started)?;
@@ -185,8 +184,7 @@ impl History {
 }
 
 /// The id after which a relay that resumes from `cursor` must start reading.
-// RENAME: resume_position
-pub(crate) fn first_wanted(cursor: &RelayCursor) -> EventId {
+pub(crate) fn resume_position(cursor: &RelayCursor) -> EventId {
     let held = cursor.held.iter().map(|held| held.first.previous());
     held.fold(cursor.upto, EventId::min)
 }
@@ -256,7 +254,7 @@ mod tests {
     fn p28_a_relay_resumes_after_the_cursor_and_with_the_lagging_keys() {
         let held = vec![Held { key: "cluster".into(), first: id(3) }];
         let cursor = RelayCursor { upto: id(9), held };
-        assert_eq!(first_wanted(&cursor), id(3).previous());
+        assert_eq!(resume_position(&cursor), id(3).previous());
         let wanted = |index, project: Option<&str>| {
             let project = project.map(|name| name.parse().unwrap());
             let event = RecordedEvent { project, ..event(index, EventKind::QuotaSet) };

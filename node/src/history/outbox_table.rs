@@ -8,19 +8,18 @@ use stratavore_model::{EventId, RecordedEvent};
 
 use crate::history::database::{Database, Statement, statement};
 use crate::history::key_queues::{Depth, Failed, Message, REFILL_ROWS};
-use crate::history::store::{self, event_id, inserting, number, unsigned};
+use crate::history::store::{self, event_id, insert_sql, to_bigint, unsigned};
 use crate::history::{sql, verify};
 
 /// A message that will not be sent again, with the reason if some queue did not get it.
-// RENAME: FinishedMessage
-pub(crate) type Done = (EventId, Option<&'static str>);
+pub(crate) type FinishedMessage = (EventId, Option<&'static str>);
 
 /// Builds the statement that inserts `messages`. Set `overlaps` if some of them may exist already.
 pub(crate) fn insert(messages: &[Message], overlaps: bool) -> Statement {
     let column = |of: fn(&Message) -> &str| messages.iter().map(of).collect::<Vec<_>>();
-    let times: Vec<_> = messages.iter().map(|message| store::ms(message.occurred_at_ms)).collect();
+    let times: Vec<_> = messages.iter().map(|message| store::to_millis(message.occurred_at_ms)).collect();
     with_ids(
-        statement(inserting(sql::INSERT_OUTBOX, overlaps)).bind(times),
+        statement(insert_sql(sql::INSERT_OUTBOX, overlaps)).bind(times),
         messages.iter().map(|message| message.id),
     )
     .bind(column(|message| &message.order_key))
@@ -88,8 +87,8 @@ pub(crate) async fn of_key(
 ) -> Result<Vec<Message>, sqlx::Error> {
     let page = statement(sql::OUTBOX_OF_KEY)
         .bind(key)
-        .bind(number(upto.incarnation))
-        .bind(number(upto.index))
+        .bind(to_bigint(upto.incarnation))
+        .bind(to_bigint(upto.index))
         .bind(i64::from(upto.ordinal))
         .bind(REFILL_ROWS as i64);
     database.rows(page).await?.iter().map(message).collect()
@@ -109,7 +108,7 @@ fn message(row: &PgRow) -> Result<Message, sqlx::Error> {
 }
 
 /// Builds the statement that marks messages as delivered.
-pub(crate) fn mark_delivered(done: &[Done]) -> Statement {
+pub(crate) fn mark_delivered(done: &[FinishedMessage]) -> Statement {
     with_ids(statement(sql::MARK_DELIVERED), done.iter().map(|(id, _)| *id))
         .bind(done.iter().map(|(_, why)| *why).collect::<Vec<_>>())
 }

@@ -4,15 +4,14 @@
 use stratavore_model::{EventKind, RecordedEvent};
 
 use crate::history::envelope::routing_key;
-use crate::history::query::type_fits;
+use crate::history::query::type_matches;
 
 /// The most words in a topic pattern. Routing keys have at most four, and long patterns are slow to match.
 const WORDS_MAX: usize = 8;
 
 /// Whether an event matches one of the patterns. An empty list matches every event.
-// RENAME: matches_any
-pub(crate) fn fits(event: &RecordedEvent, patterns: &[String]) -> bool {
-    if type_fits(event.kind.as_str(), patterns) {
+pub(crate) fn matches_any(event: &RecordedEvent, patterns: &[String]) -> bool {
+    if type_matches(event.kind.as_str(), patterns) {
         return true;
     }
     let is_topic = |pattern: &&String| is_short(pattern);
@@ -26,8 +25,7 @@ pub(crate) fn fits(event: &RecordedEvent, patterns: &[String]) -> bool {
 }
 
 /// Whether any event could match: otherwise the pattern is a typo.
-// RENAME: can_match
-pub(crate) fn can_fit(pattern: &String) -> bool {
+pub(crate) fn can_match(pattern: &String) -> bool {
     let words: Vec<&str> = pattern.split('.').collect();
     let fits_key = |kind: &str| {
         let kind: Vec<&str> = kind.split('.').collect();
@@ -37,7 +35,7 @@ pub(crate) fn can_fit(pattern: &String) -> bool {
     is_short(pattern)
         && EventKind::ALL
             .iter()
-            .any(|kind| type_fits(kind.as_str(), std::slice::from_ref(pattern)) || fits_key(kind.as_str()))
+            .any(|kind| type_matches(kind.as_str(), std::slice::from_ref(pattern)) || fits_key(kind.as_str()))
 }
 
 fn is_short(pattern: &str) -> bool {
@@ -68,7 +66,7 @@ mod tests {
     fn patterns_match_types_alerts_and_routing_keys() {
         let mut started = event(1, EventKind::RunnerStarted);
         started.project = Some("web".parse().unwrap());
-        let wants = |pattern: &str| fits(&started, &[pattern.to_owned()]);
+        let wants = |pattern: &str| matches_any(&started, &[pattern.to_owned()]);
         for pattern in [
             "runner.started",
             "runner.*",
@@ -78,15 +76,15 @@ mod tests {
             "#",
             "runner.started.web",
         ] {
-            assert!(wants(pattern) && can_fit(&pattern.to_owned()), "{pattern}");
+            assert!(wants(pattern) && can_match(&pattern.to_owned()), "{pattern}");
         }
         for pattern in ["runner.stopped", "runner.*.api", "*.web", "alerts", "runner", "#.api"] {
             assert!(!wants(pattern), "{pattern}");
         }
-        assert!(fits(&event(1, EventKind::SystemAlert), &["alerts".to_owned()]));
-        assert!(fits(&started, &[]));
+        assert!(matches_any(&event(1, EventKind::SystemAlert), &["alerts".to_owned()]));
+        assert!(matches_any(&started, &[]));
         for typo in ["runer.*", "runner.startd", "runner", "runner.startd.*"] {
-            assert!(!can_fit(&typo.to_owned()), "{typo}");
+            assert!(!can_match(&typo.to_owned()), "{typo}");
         }
     }
 }

@@ -9,8 +9,8 @@ use stratavore_model::{EventId, Millis};
 use tokio::sync::watch;
 
 use crate::history::error::HistoryError;
-use crate::history::key_queues::{Depth, Reached};
-use crate::history::metrics::Counted;
+use crate::history::key_queues::{Depth, DeliveryProgress};
+use crate::history::metrics::HistoryCounters;
 use crate::history::retention::Projected;
 
 const PROJECTION: &str = "projection into Postgres";
@@ -19,14 +19,13 @@ const RELAY: &str = "relay to RabbitMQ";
 
 /// The handle of the status. Cheap to clone.
 #[derive(Clone)]
-// RENAME: ExportStatus
-pub(crate) struct Shared(Arc<Inner>);
+pub(crate) struct ExportStatus(Arc<Inner>);
 
 struct Inner {
     now: Mutex<Progress>,
     /// Changes whenever the projector commits, which wakes the relay.
     committed: watch::Sender<u64>,
-    counted: Counted,
+    counted: HistoryCounters,
 }
 
 /// The status at one moment.
@@ -45,7 +44,7 @@ pub(crate) struct Progress {
     /// How many messages matched no queue in this Raft term, and the routing key of the last one.
     pub(crate) unrouted: Option<(u64, String)>,
     /// Without Postgres: the position up to which the broker has everything.
-    pub(crate) relayed: Option<Reached>,
+    pub(crate) relayed: Option<DeliveryProgress>,
 }
 
 impl Progress {
@@ -73,17 +72,17 @@ impl Progress {
     }
 }
 
-impl Shared {
+impl ExportStatus {
     pub(crate) fn new() -> Result<Self, prometheus::Error> {
         let (committed, _) = watch::channel(0);
-        Ok(Self(Arc::new(Inner { now: Mutex::default(), committed, counted: Counted::new()? })))
+        Ok(Self(Arc::new(Inner { now: Mutex::default(), committed, counted: HistoryCounters::new()? })))
     }
 
     fn lock(&self) -> MutexGuard<'_, Progress> {
         self.0.now.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn counted(&self) -> &Counted {
+    pub(crate) fn counted(&self) -> &HistoryCounters {
         &self.0.counted
     }
 
@@ -115,8 +114,7 @@ impl Shared {
     }
 
     /// Records the problem that blocks the projector, and logs it once.
-    // RENAME: set_projector_error
-    pub(crate) fn projector_is_held(&self, problem: HistoryError) {
+    pub(crate) fn set_projector_error(&self, problem: HistoryError) {
         let mut now = self.lock();
         if now.projector.as_ref() != Some(&problem) {
             log_problem(PROJECTION, &problem);
@@ -125,8 +123,7 @@ impl Shared {
     }
 
     /// Records the problem that blocks the relay, and logs it once.
-    // RENAME: set_relay_error
-    pub(crate) fn relay_is_held(&self, problem: HistoryError) {
+    pub(crate) fn set_relay_error(&self, problem: HistoryError) {
         let mut now = self.lock();
         if now.relay.as_ref() != Some(&problem) {
             log_problem(RELAY, &problem);
@@ -134,8 +131,7 @@ impl Shared {
         }
     }
 
-    // RENAME: clear_projector_error
-    pub(crate) fn projector_is_free(&self) {
+    pub(crate) fn clear_projector_error(&self) {
         self.lock().projector = None;
     }
 
@@ -162,8 +158,7 @@ impl Shared {
         now.unrouted = Some((now.unrouted.as_ref().map_or(1, |(count, _)| count + 1), key));
     }
 
-    // RENAME: clear_relay_error
-    pub(crate) fn relay_is_free(&self) {
+    pub(crate) fn clear_relay_error(&self) {
         self.lock().relay = None;
     }
 
@@ -172,7 +167,7 @@ impl Shared {
     }
 
     /// Records the broker's progress, when messages come straight from the log.
-    pub(crate) fn relayed(&self, reached: Reached) {
+    pub(crate) fn relayed(&self, reached: DeliveryProgress) {
         self.lock().relayed = Some(reached);
     }
 }
@@ -187,10 +182,9 @@ fn log_problem(what: &str, problem: &HistoryError) {
 
 /// Exponential back-off between attempts.
 #[derive(Debug, Default)]
-// RENAME: Backoff
-pub(crate) struct Pause(u32);
+pub(crate) struct Backoff(u32);
 
-impl Pause {
+impl Backoff {
     const FIRST: Duration = Duration::from_millis(100);
     /// A server that comes back is used again within this time.
     const MAX: Duration = Duration::from_secs(5);

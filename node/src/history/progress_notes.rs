@@ -40,10 +40,9 @@ pub(crate) struct ProgressNotes {
 
 impl ProgressNotes {
     /// Proposes a note if one is due. With `at_once`, any progress is noted without waiting for the interval.
-    // RENAME: propose_if_due
-    pub(crate) async fn look(&mut self, history: &History, term: &Term, at_once: bool) {
+    pub(crate) async fn propose_if_due(&mut self, history: &History, term: &Term, at_once: bool) {
         let since = self.last.filter(|_| !at_once).map(|last| last.elapsed());
-        let (destination, bytes_max) = (history.wanted(), history.bytes_max());
+        let (destination, bytes_max) = (history.destination(), history.bytes_max());
         let Some(mut note) = term.raft.read(|state| due(state, destination, bytes_max, since)) else {
             return;
         };
@@ -126,7 +125,7 @@ fn next(row: Option<&HistoryRecord>, destination: Destination, bytes_max: u64) -
 mod tests {
     use super::*;
     use stratavore_model::{
-        COMMAND_VERSION, ClusterRecord, Incarnation, LeaseNumbers, NodeId, Row, SecretBytes, SegmentRecord,
+        NEWEST_CLUSTER_VERSION, ClusterRecord, Incarnation, LeaseSettings, NodeId, Row, SecretBytes, SegmentRecord,
     };
 
     const BOUND: u64 = 1000;
@@ -140,7 +139,7 @@ mod tests {
             id: "0123456789abcdef".parse().unwrap(),
             incarnation: Incarnation { n: 1, nonce: [0; 16] },
             created_at: Millis(1),
-            lease: LeaseNumbers::default(),
+            lease: LeaseSettings::default(),
             ca_cert_der: vec![],
             ca_key_der: SecretBytes::new(vec![]),
             version,
@@ -187,28 +186,28 @@ mod tests {
 
     #[test]
     fn p26_no_note_is_written_without_a_destination() {
-        assert_eq!(due(&state(COMMAND_VERSION, None), Destination::Nowhere, BOUND, None), None);
-        let first = due(&state(COMMAND_VERSION, None), Destination::InPostgres(None), BOUND, None).unwrap();
+        assert_eq!(due(&state(NEWEST_CLUSTER_VERSION, None), Destination::Nowhere, BOUND, None), None);
+        let first = due(&state(NEWEST_CLUSTER_VERSION, None), Destination::InPostgres(None), BOUND, None).unwrap();
         assert_eq!(first.upto, EventId::default(), "everything that is kept stays");
     }
 
     #[test]
     fn p26_progress_is_noted_seldom_unless_the_limit_is_near() {
-        let calm = state(COMMAND_VERSION, Some(row(95)));
+        let calm = state(NEWEST_CLUSTER_VERSION, Some(row(95)));
         assert_eq!(due(&calm, projected(99), BOUND, SOON), None);
         assert_eq!(due(&calm, projected(99), BOUND, Some(PROJECTED_EVERY)).unwrap().upto, id(99));
         assert_eq!(due(&calm, projected(99), 2 * BOUND, SOON).unwrap().bytes_max, 2 * BOUND);
         assert!(due(&calm, projected(90), BOUND, SOON).is_some(), "a database was set back");
-        let near = state(COMMAND_VERSION, Some(row(70)));
+        let near = state(NEWEST_CLUSTER_VERSION, Some(row(70)));
         assert!(due(&near, projected(99), BOUND, SOON).is_some());
         assert_eq!(due(&near, Destination::InPostgres(None), BOUND, SOON), None, "there is no new progress");
-        let alarming = state(COMMAND_VERSION, Some(row(45)));
+        let alarming = state(NEWEST_CLUSTER_VERSION, Some(row(45)));
         assert!(due(&alarming, Destination::Nowhere, BOUND, SOON).is_some());
     }
 
     #[test]
     fn p28_a_new_destination_starts_without_progress() {
-        let before = state(COMMAND_VERSION, Some(row(95)));
+        let before = state(NEWEST_CLUSTER_VERSION, Some(row(95)));
         let note = due(&before, Destination::AtBroker(None), BOUND, SOON).unwrap();
         assert_eq!((note.upto, note.relay), (EventId::default(), Some(RelayCursor::default())));
     }
@@ -216,7 +215,7 @@ mod tests {
     #[test]
     fn p26_discarded_events_are_not_part_of_the_backlog() {
         let given_up = HistoryRecord { dropped: Some(id(90)), ..row(90) };
-        let state = state(COMMAND_VERSION, Some(given_up));
+        let state = state(NEWEST_CLUSTER_VERSION, Some(given_up));
         assert_eq!(due(&state, projected(5), BOUND, SOON), None);
     }
 }

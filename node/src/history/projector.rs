@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use stratavore_model::command::REVISED_SINCE;
+use stratavore_model::command::VERSION_6;
 use stratavore_model::{EventId, Link, Millis};
 use stratavore_raft::{EventError, Handle};
 use tokio::time::Instant;
@@ -18,11 +18,11 @@ use tokio::time::Instant;
 use crate::config::database::Postgresql;
 use crate::convert::id;
 use crate::history::cursor::{self, Begin, CursorRow, LogFacts};
-use crate::history::database::{Database, Fault, bounded, statement};
+use crate::history::database::{Database, Fault, with_timeout, statement};
 use crate::history::error::HistoryError;
 use crate::history::fork::{self, Fork};
 use crate::history::months::Month;
-use crate::history::progress::{Pause, Shared};
+use crate::history::progress::{Backoff, ExportStatus};
 use crate::history::quotas::QuotaRows;
 use crate::history::reader::Reader;
 use crate::history::row_hmac::{Gap, RowHmac};
@@ -42,7 +42,7 @@ pub(crate) struct Projector {
     raft: Handle,
     settings: Postgresql,
     history: History,
-    shared: Shared,
+    shared: ExportStatus,
 }
 
 /// The state of one connection to Postgres. After an error the projector starts a new attempt.
@@ -77,16 +77,16 @@ impl Projector {
 
     /// Runs until dropped.
     pub(crate) async fn run(self) {
-        let mut backoff = Pause::default();
+        let mut backoff = Backoff::default();
         loop {
             let Err(fault) = Box::pin(self.follow(&mut backoff)).await;
-            self.shared.projector_is_held(fault.explain(&self.settings));
+            self.shared.set_projector_error(fault.explain(&self.settings));
             backoff.wait().await;
         }
     }
 
     /// Connects, finds the position, and follows the log.
-    async fn follow(&self, backoff: &mut Pause) -> Result<std::convert::Infallible, Fault> {
+    async fn follow(&self, backoff: &mut Backoff) -> Result<std::convert::Infallible, Fault> {
         let mut attempt = self.connect().await?;
         self.begin(&mut attempt).await?;
         // If the event was trimmed, its time is unknown. Time 0 then prevents all trimming by age.
@@ -111,7 +111,7 @@ impl Projector {
             // Reset the back-off only here, since a server that accepts connections may still refuse every
             // write.
             backoff.reset();
-            self.shared.projector_is_free();
+            self.shared.clear_projector_error();
             if is_idle
                 && let Ok(changed) =
                     tokio::time::timeout_at(last_upkeep + UPKEEP_INTERVAL, applied.changed()).await
@@ -127,7 +127,7 @@ impl Projector {
         let mut database = Database::connect(&self.settings).await?;
         let (cluster, incarnation, seal, is_revised) = self.raft.read(|state| {
             let id = state.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default();
-            (id, state.incarnation(), RowHmac::of(state), state.is_at(REVISED_SINCE))
+            (id, state.incarnation(), RowHmac::of(state), state.is_at(VERSION_6))
         });
         let wanted = if is_revised { schema::NEWEST } else { schema::OF_FIRST_RELEASE };
         Box::pin(schema::migrate(&mut database, &self.settings, wanted)).await?;
@@ -137,7 +137,7 @@ impl Projector {
         let cursors = store::cursors(&mut database).await?;
         let (at, link) = cursor::active(&cursors).map_or((start, None), |row| (row.at, row.link));
         let newest = store::newest(&mut database).await?;
-        let reader = Reader { raft: self.raft.clone(), messages_after: None, seal };
+        let reader = Reader { raft: self.raft.clone(), messages_after: None, row_hmac: seal };
         Ok(Attempt {
             database,
             cursors,
@@ -163,7 +163,7 @@ impl Projector {
                 return self.take_over(attempt, fork, &facts).await;
             }
             Begin::Resume => None,
-            Begin::First => Some((CursorMove::First, facts.cut_upto.is_some())),
+            Begin::First => Some((CursorMove::First, facts.trimmed_upto.is_some())),
             Begin::Rebuild { gap } => Some((CursorMove::Forward { from: attempt.at, rebuilt: true }, gap)),
         };
         let switched_on = self.catch_up_messages(attempt).await?;
@@ -173,7 +173,7 @@ impl Projector {
         if let Some(after) = switched_on
             && let Some(event) = fork::event_at(&self.raft, after)?
         {
-            bounded(outbox_table::begin_after(&mut attempt.database, &event)).await?;
+            with_timeout(outbox_table::begin_after(&mut attempt.database, &event)).await?;
         }
         Ok(())
     }
@@ -189,7 +189,7 @@ impl Projector {
         if cursor::is_ours(row, &facts) {
             attempt
                 .database
-                .rows(statement(sql::REQUEST_REBUILD).bind(store::number(row.incarnation)))
+                .rows(statement(sql::REQUEST_REBUILD).bind(store::to_bigint(row.incarnation)))
                 .await?;
             return Ok(());
         }
@@ -214,7 +214,7 @@ impl Projector {
         self.catch_up_messages(attempt).await?;
         // Outbox rows after the fork belong to the other history.
         attempt.reader.messages_after = attempt.reader.messages_after.min(Some(attempt.at));
-        let gap = facts.is_cut_behind(attempt.at);
+        let gap = facts.is_trimmed_after(attempt.at);
         self.open(attempt, CursorMove::TakeOver(fork), gap).await
     }
 
@@ -228,9 +228,9 @@ impl Projector {
         let after = match newest {
             Some(newest) => newest,
             None if attempt.cursors.is_empty() => {
-                outbox::first_wanted(&self.history.relay_cursor(&self.raft))
+                outbox::resume_position(&self.history.relay_cursor(&self.raft))
             }
-            None => self.history.before_messaging(&self.raft).min(attempt.at),
+            None => self.history.messaging_start(&self.raft).min(attempt.at),
         };
         outbox_table::backfill(&mut attempt.database, after, attempt.at).await?;
         attempt.reader.messages_after = Some(after);
@@ -249,7 +249,7 @@ impl Projector {
             };
             let link = self.raft.read(|state| state.link_before(first.id));
             let gap = Gap { before: first.id, at: first.at, reason, link };
-            let hmac = attempt.reader.seal.gap(&gap);
+            let hmac = attempt.reader.row_hmac.gap(&gap);
             (gap, hmac)
         });
         let (batch, seed) = attempt.reader.rows(events, true);
@@ -278,7 +278,7 @@ impl Projector {
         for month in Month::all_of(&write.batch.events) {
             self.make_month(attempt, month).await?;
         }
-        if !bounded(Box::pin(store::write(&mut attempt.database, write))).await? {
+        if !with_timeout(Box::pin(store::write(&mut attempt.database, write))).await? {
             return Err(HistoryError::new(
                 "another node has moved the cursor",
                 "nothing was written here; the cursor is read again",
@@ -294,9 +294,9 @@ impl Projector {
         if attempt.months.contains(&month) {
             return Ok(());
         }
-        if let Err(error) = bounded(Box::pin(store::make_month(&mut attempt.database, month))).await {
+        if let Err(error) = with_timeout(Box::pin(store::make_month(&mut attempt.database, month))).await {
             if error.as_database_error().is_some() {
-                schema::may_change(&mut attempt.database, &self.settings).await?;
+                schema::check_ddl_rights(&mut attempt.database, &self.settings).await?;
             }
             return Err(error.into());
         }
@@ -310,7 +310,7 @@ impl Projector {
     async fn upkeep(&self, attempt: &mut Attempt) -> Result<(), Fault> {
         let at = store::id(attempt.at);
         let touch = statement(sql::TOUCH_CURSOR)
-            .bind(store::number(attempt.incarnation))
+            .bind(store::to_bigint(attempt.incarnation))
             .bind(at.0)
             .bind(at.1)
             .bind(at.2)
@@ -320,7 +320,7 @@ impl Projector {
         }
         let (quotas, index) = self.raft.read_with_index(|state, index| (QuotaRows::of(state), index));
         if attempt.quotas.as_ref() != Some(&quotas) {
-            bounded(Box::pin(quotas.write(&mut attempt.database, (attempt.incarnation, index)))).await?;
+            with_timeout(Box::pin(quotas.write(&mut attempt.database, (attempt.incarnation, index)))).await?;
             attempt.quotas = Some(quotas);
         }
         match self.make_month(attempt, Month::of(id::now()).next()).await {
@@ -336,7 +336,7 @@ impl Projector {
 
     fn facts(&self, attempt: &Attempt) -> Result<LogFacts, EventError> {
         let oldest = self.raft.oldest_event()?.unwrap_or_default();
-        let cut_upto = self.raft.events_cut_upto()?;
+        let cut_upto = self.raft.events_trimmed_upto()?;
         let applied_cursor = *self.raft.applied().borrow() >= attempt.at.index;
         let link = if cut_upto == Some(attempt.at) {
             // The cursor's event was the last one trimmed, so take its link from the state. The state may be
@@ -348,7 +348,7 @@ impl Projector {
         Ok(LogFacts {
             incarnation: attempt.incarnation,
             oldest,
-            cut_upto,
+            trimmed_upto: cut_upto,
             age_ms: attempt.age_ms,
             has_cursor: link.is_some(),
             other_link: link.is_some_and(|link| link != attempt.link),

@@ -69,8 +69,7 @@ const ALERTS: &str = "alerts";
 
 /// Whether an event type matches one of the patterns: exact names, prefixes ending in `.*`, or `alerts`. An
 /// empty list matches every type.
-// RENAME: type_matches
-pub(crate) fn type_fits(kind: &str, patterns: &[String]) -> bool {
+pub(crate) fn type_matches(kind: &str, patterns: &[String]) -> bool {
     let fits = |pattern: &String| match pattern.strip_suffix(".*") {
         Some(prefix) => kind.strip_prefix(prefix).is_some_and(|rest| rest.starts_with('.')),
         None if pattern == ALERTS => kind == EventKind::SystemAlert.as_str(),
@@ -81,21 +80,19 @@ pub(crate) fn type_fits(kind: &str, patterns: &[String]) -> bool {
 
 /// Expands the patterns to exact type names, which Postgres can look up in an index. No patterns give an
 /// empty list.
-// RENAME: matching_types
-pub(crate) fn fitting(patterns: &[String]) -> Vec<&'static str> {
+pub(crate) fn matching_types(patterns: &[String]) -> Vec<&'static str> {
     let names = EventKind::ALL.iter().map(|kind| kind.as_str()).chain([GAP]);
-    names.filter(|name| !patterns.is_empty() && type_fits(name, patterns)).collect()
+    names.filter(|name| !patterns.is_empty() && type_matches(name, patterns)).collect()
 }
 
 impl Query {
     /// Whether `event` matches the query, ignoring the range of ids.
-    // RENAME: matches
-    pub(crate) fn fits(&self, event: &RecordedEvent) -> bool {
+    pub(crate) fn matches(&self, event: &RecordedEvent) -> bool {
         let same = |wanted: &str, is: Option<&str>| wanted.is_empty() || is == Some(wanted);
         let verb = event.audit.as_ref().map(|audit| &*audit.verb);
         same(&self.project, event.project.as_ref().map(|project| project.as_str()))
             && same(&self.runner, event.runner.as_ref().map(|runner| runner.as_str()))
-            && type_fits(event.kind.as_str(), &self.types)
+            && type_matches(event.kind.as_str(), &self.types)
             && (!self.audited || verb.is_some())
             && (self.verbs.is_empty() || self.verbs.iter().any(|wanted| verb == Some(wanted)))
             && event.at.0 >= self.since_ms
@@ -153,13 +150,13 @@ mod tests {
     #[test]
     fn a_pattern_matches_the_same_types_in_the_log_and_in_postgres() {
         let patterns = ["host.*".to_owned(), "quota.set".to_owned()];
-        assert!(type_fits("host.ready", &patterns) && type_fits("quota.set", &patterns));
-        assert!(!type_fits("runner.started", &patterns) && !type_fits("hosts.x", &patterns));
-        assert!(type_fits("anything", &[]));
-        assert!(type_fits("system.alert", &["alerts".to_owned()]));
-        let types = |pattern: &str| fitting(&[pattern.to_owned()]).join(" ");
+        assert!(type_matches("host.ready", &patterns) && type_matches("quota.set", &patterns));
+        assert!(!type_matches("runner.started", &patterns) && !type_matches("hosts.x", &patterns));
+        assert!(type_matches("anything", &[]));
+        assert!(type_matches("system.alert", &["alerts".to_owned()]));
+        let types = |pattern: &str| matching_types(&[pattern.to_owned()]).join(" ");
         assert_eq!(types("alerts"), "system.alert");
         assert_eq!(types("history.*"), "history.dropped history.gap");
-        assert_eq!((types("nothing"), fitting(&[])), (String::new(), vec![]));
+        assert_eq!((types("nothing"), matching_types(&[])), (String::new(), vec![]));
     }
 }

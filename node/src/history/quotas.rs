@@ -8,7 +8,7 @@ use stratavore_model::spending::{self, GLOBAL, Unit};
 
 use crate::history::database::{Database, statement};
 use crate::history::sql;
-use crate::history::store::{ms, number};
+use crate::history::store::{to_millis, to_bigint};
 
 /// Used in place of a project name; no project can have this name.
 const ALL_PROJECTS: &str = "*";
@@ -42,9 +42,9 @@ impl QuotaRows {
             spending::budgets(state, None).filter(|it| it.unit == Unit::Tokens).map(|it| BudgetRow {
                 scope: it.scope.clone(),
                 period: it.period.as_str(),
-                amount: number(it.amount),
-                used: number(it.spent),
-                started_at_ms: ms(it.window.since.0),
+                amount: to_bigint(it.amount),
+                used: to_bigint(it.spent),
+                started_at_ms: to_millis(it.window.since.0),
             });
         let projects = state.projects().map(|project| {
             let quotas = quota::Quotas { runners: 0, ..project.quotas() };
@@ -60,7 +60,7 @@ impl QuotaRows {
             let tokens =
                 quota::tokens_per_day(state, &scope).map(|budget| (quota::TOKENS_PER_DAY, budget.amount));
             let row =
-                |(resource, amount)| QuotaRow { project: project.into(), resource, amount: number(amount) };
+                |(resource, amount)| QuotaRow { project: project.into(), resource, amount: to_bigint(amount) };
             rows.extend(limits.chain(tokens).map(row));
         }
         Self { budgets: budgets.collect(), quotas: rows }
@@ -83,8 +83,8 @@ impl QuotaRows {
             .bind(quotas().map(|row| row.project.clone()).collect::<Vec<_>>())
             .bind(quotas().map(|row| row.resource.to_owned()).collect::<Vec<_>>())
             .bind(quotas().map(|row| row.amount).collect::<Vec<_>>())
-            .bind(number(seen.0))
-            .bind(number(seen.1))
+            .bind(to_bigint(seen.0))
+            .bind(to_bigint(seen.1))
             .execute(&mut *tx)
             .await?;
         tx.commit().await

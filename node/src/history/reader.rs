@@ -17,8 +17,7 @@ pub(crate) struct Reader {
     pub(crate) raft: Handle,
     /// Events after this one also get a message for RabbitMQ. `None` if no broker is configured.
     pub(crate) messages_after: Option<EventId>,
-    // RENAME: row_hmac
-    pub(crate) seal: RowHmac,
+    pub(crate) row_hmac: RowHmac,
 }
 
 impl Reader {
@@ -57,7 +56,7 @@ impl Reader {
         let (batch, seed) = self.raft.read_with_index(|state, index| {
             (Batch::of(state, index, &events), with_seed.then(|| Batch::seed(state, index)))
         });
-        (batch.with(events, &self.seal, self.messages_after), seed)
+        (batch.with_events(events, &self.row_hmac, self.messages_after), seed)
     }
 }
 

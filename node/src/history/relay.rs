@@ -20,8 +20,8 @@ use crate::history::crash_point::{self, CrashPoint};
 use crate::history::error::HistoryError;
 use crate::history::key_queues::{Failed, KeyQueues};
 use crate::history::outbox::Outbox;
-use crate::history::outbox_table::Done;
-use crate::history::progress::{Pause, Shared};
+use crate::history::outbox_table::FinishedMessage;
+use crate::history::progress::{Backoff, ExportStatus};
 use crate::history::{History, cursor, envelope};
 
 /// Confirmed messages are marked once this many have accumulated.
@@ -45,7 +45,7 @@ pub(crate) struct Relay {
     raft: Handle,
     postgresql: Postgresql,
     rabbitmq: Rabbitmq,
-    shared: Shared,
+    shared: ExportStatus,
 }
 
 /// The state of one connection to the outbox and the broker. After an error the relay starts a new attempt.
@@ -62,7 +62,7 @@ struct Attempt {
     /// Whether a message was delivered and marked, or none was waiting. Only that, and not a mere connection,
     /// resets the back-off.
     is_working: bool,
-    confirmed: Vec<Done>,
+    confirmed: Vec<FinishedMessage>,
     failed: Vec<Failed>,
     /// When the oldest entry of `confirmed` and `failed` was added.
     unmarked_since: Option<Instant>,
@@ -85,17 +85,17 @@ impl Relay {
 
     /// Runs until dropped.
     pub(crate) async fn run(self) {
-        let mut backoff = Pause::default();
+        let mut backoff = Backoff::default();
         loop {
             match Box::pin(self.attempt(&mut backoff)).await {
                 Ok(never) => match never {},
-                Err(problem) => self.shared.relay_is_held(problem),
+                Err(problem) => self.shared.set_relay_error(problem),
             }
             backoff.wait().await;
         }
     }
 
-    async fn attempt(&self, backoff: &mut Pause) -> Result<std::convert::Infallible, HistoryError> {
+    async fn attempt(&self, backoff: &mut Backoff) -> Result<std::convert::Infallible, HistoryError> {
         let (mut outbox, mut new_messages) = self.open().await?;
         // Measure the backlog before connecting, so that the metrics show it while the broker is down.
         self.shared.outbox(outbox.depth(&KeyQueues::default()).await?);
@@ -153,8 +153,8 @@ impl Relay {
             }
             attempt.is_working |= attempt.key_queues.is_empty() && attempt.confirmed.is_empty();
             match attempt.broker.blocked_reason() {
-                Some(problem) => self.shared.relay_is_held(problem),
-                None if attempt.is_working => self.shared.relay_is_free(),
+                Some(problem) => self.shared.set_relay_error(problem),
+                None if attempt.is_working => self.shared.clear_relay_error(),
                 None => {}
             }
             self.shared.parked(attempt.key_queues.parked(attempt.began.elapsed()));
@@ -211,7 +211,7 @@ impl Relay {
         if attempt.must_rewind && attempt.key_queues.is_empty() {
             (attempt.read_upto, attempt.more, attempt.must_rewind) = (None, true, false);
         }
-        while attempt.more && !attempt.must_rewind && attempt.key_queues.has_room() {
+        while attempt.more && !attempt.must_rewind && attempt.key_queues.has_capacity() {
             self.mark(attempt).await?;
             let page = attempt.outbox.page(attempt.read_upto).await?;
             attempt.more = page.more;
@@ -224,7 +224,7 @@ impl Relay {
 
     fn settle(&self, attempt: &mut Attempt, settled: Vec<Settled>) {
         let now = Instant::now();
-        for Settled { message, fate } in settled {
+        for Settled { message, outcome: fate } in settled {
             attempt.unmarked_since.get_or_insert(now);
             if fate == PublishOutcome::Refused {
                 self.shared.counted().refused();

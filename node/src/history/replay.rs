@@ -33,7 +33,7 @@ impl History {
             ));
         }
         let mut broker =
-            Broker::connect(settings, cluster.to_string(), envelope::source(cluster)).await?.only_for(queue);
+            Broker::connect(settings, cluster.to_string(), envelope::source(cluster)).await?.for_queue(queue);
         let mut sent = 0;
         for found in events {
             let (Some(event), false) = (&found.recorded, found.shown.abandoned) else { continue };
@@ -42,7 +42,7 @@ impl History {
             let settled =
                 settled.map_err(|_| broker.blocked_reason().unwrap_or_else(broker::no_confirms_error))?;
             for one in settled.map_err(|error| broker::explain(&error, settings))? {
-                let (what, next) = match one.fate {
+                let (what, next) = match one.outcome {
                     PublishOutcome::Routed => continue,
                     PublishOutcome::Unrouted => (
                         format!("there is no queue {queue:?} in vhost {}", settings.vhost),

@@ -28,8 +28,7 @@ pub(crate) struct KeepWindow {
 
 /// The limits for the next trim. The state machine trims while any limit is exceeded, so each limit alone
 /// must spare every event that has to stay.
-// RENAME: limits
-pub(crate) fn behind(state: &State, projected: Option<Projected>, keep: KeepWindow) -> EventRetention {
+pub(crate) fn limits(state: &State, projected: Option<Projected>, keep: KeepWindow) -> EventRetention {
     let Some(projected) = projected else { return NOTHING };
     let now = state.now();
     let segments: Vec<SegmentRecord> = state.segments().copied().collect();
@@ -101,7 +100,7 @@ mod tests {
     fn p27_no_event_after_the_cursor_is_trimmed() {
         let state = state(400);
         for segment in [0, 1, 100, 399, 400] {
-            let bounds = behind(&state, projected(segment), KEEP);
+            let bounds = limits(&state, projected(segment), KEEP);
             let kept = first_kept(&state, bounds);
             assert!(kept.index <= segment * u64::from(SEGMENT) + 1, "cursor {segment}: {kept} is the first");
         }
@@ -111,25 +110,25 @@ mod tests {
     fn p27_what_is_projected_is_cut_up_to_the_keep_window() {
         let state = state(400);
         // The count limit keeps two segments.
-        let bounds = behind(&state, projected(400), KeepWindow { age_ms: 365 * DAY_MS, ..KEEP });
+        let bounds = limits(&state, projected(400), KeepWindow { age_ms: 365 * DAY_MS, ..KEEP });
         assert_eq!(first_kept(&state, bounds), id(398 * 1024 + 1));
         // Ten hours by age: now is an hour after the newest.
         let window = KeepWindow { age_ms: 10 * 3_600_000, count: u64::MAX, ..KEEP };
-        assert_eq!(first_kept(&state, behind(&state, projected(400), window)), id(391 * 1024 + 1));
+        assert_eq!(first_kept(&state, limits(&state, projected(400), window)), id(391 * 1024 + 1));
     }
 
     #[test]
     fn p27_the_recovery_window_stays_however_many_events_it_holds() {
         let state = state(400);
         let window = KeepWindow { recovery_ms: 24 * 3_600_000, ..KEEP };
-        let kept = first_kept(&state, behind(&state, projected(400), window));
+        let kept = first_kept(&state, limits(&state, projected(400), window));
         assert!(kept.index <= 378 * 1024 + 1, "{kept}");
     }
 
     #[test]
     fn p27_without_a_known_cursor_nothing_is_cut() {
         let state = state(3);
-        assert_eq!(behind(&state, None, KEEP), NOTHING);
+        assert_eq!(limits(&state, None, KEEP), NOTHING);
         assert_eq!(first_kept(&state, NOTHING), id(1));
     }
 }

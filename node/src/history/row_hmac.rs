@@ -47,14 +47,12 @@ impl RowHmac {
     }
 
     /// Whether the row of an event with a link is as it was written.
-    // RENAME: verify_event
-    pub(crate) fn proves(&self, event: &RecordedEvent, hmac: &[u8]) -> bool {
+    pub(crate) fn verify_event(&self, event: &RecordedEvent, hmac: &[u8]) -> bool {
         event.link.is_some_and(|link| self.mac_of(&link, &event.canonical()).verify_slice(hmac).is_ok())
     }
 
     /// Whether `hmac` is the HMAC of this gap row.
-    // RENAME: verify_gap
-    pub(crate) fn proves_gap(&self, gap: &Gap, hmac: &[u8]) -> bool {
+    pub(crate) fn verify_gap(&self, gap: &Gap, hmac: &[u8]) -> bool {
         gap.link.is_some_and(|link| self.mac_of(&link, &canonical_gap(gap)).verify_slice(hmac).is_ok())
     }
 

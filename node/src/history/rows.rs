@@ -93,8 +93,7 @@ impl Batch {
 
     /// Adds the events, their HMACs, and the messages of those after `messages_after`. This is separate from
     /// [`Self::of`] so that it can run without the state's lock.
-    // RENAME: with_events
-    pub(crate) fn with(
+    pub(crate) fn with_events(
         self,
         events: Vec<RecordedEvent>,
         row_hmac: &RowHmac,
@@ -204,7 +203,7 @@ mod tests {
         let mut touched = event(9, EventKind::QuotaSet);
         touched.project = Some("web".parse().unwrap());
         let touched = [touched.clone(), touched];
-        let batch = Batch::of(&state, 12, &touched).with(
+        let batch = Batch::of(&state, 12, &touched).with_events(
             touched.to_vec(),
             &RowHmac::of(&state),
             Some(EventId::default()),
@@ -227,7 +226,7 @@ mod tests {
             RecordedEvent { runner: Some(id), project, ..event(index, kind) }
         };
         let events = vec![of(1, EventKind::RunnerStarted), of(2, EventKind::RunnerFailed)];
-        let batch = Batch::of(&state, 9, &events).with(events, &RowHmac::of(&state), None);
+        let batch = Batch::of(&state, 9, &events).with_events(events, &RowHmac::of(&state), None);
         assert_eq!(batch.runners.len(), 1);
         let row = &batch.runners[0];
         assert_eq!((row.state.as_str(), row.ended_at_ms, row.name.clone()), ("failed", Some(2), None));

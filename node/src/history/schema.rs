@@ -8,7 +8,7 @@ use sqlx::postgres::PgRow;
 use sqlx::{Executor, PgConnection, Row};
 
 use crate::config::database::Postgresql;
-use crate::history::database::{self, Database, Fault, bounded, statement};
+use crate::history::database::{self, Database, Fault, with_timeout, statement};
 use crate::history::error::HistoryError;
 use crate::history::sql;
 
@@ -95,8 +95,7 @@ fn applied(rows: &[PgRow]) -> Result<i64, Fault> {
 
 /// Checks that the user may create tables and owns `events`. Migrations and each new monthly partition need
 /// that.
-// RENAME: check_ddl_rights
-pub(crate) async fn may_change(database: &mut Database, settings: &Postgresql) -> Result<(), Fault> {
+pub(crate) async fn check_ddl_rights(database: &mut Database, settings: &Postgresql) -> Result<(), Fault> {
     let rights = database.row(statement(sql::RIGHTS)).await?;
     if let Some(owner) = rights.try_get::<Option<String>, _>(1)? {
         let user = &settings.user;
@@ -108,7 +107,7 @@ pub(crate) async fn may_change(database: &mut Database, settings: &Postgresql) -
     if rights.try_get(0)? {
         Ok(())
     } else {
-        Err(database::no_right(settings, "it cannot make tables").into())
+        Err(database::permission_error(settings, "it cannot make tables").into())
     }
 }
 
@@ -121,14 +120,14 @@ pub(crate) async fn migrate(
     if version(database, settings).await? >= wanted {
         return Ok(());
     }
-    may_change(database, settings).await?;
-    let mut tx = bounded(database.begin(LIMITS)).await?;
-    let backend = bounded(statement(sql::LOCK_SCHEMA).fetch_one(&mut *tx)).await?.try_get(0)?;
+    check_ddl_rights(database, settings).await?;
+    let mut tx = with_timeout(database.begin(LIMITS)).await?;
+    let backend = with_timeout(statement(sql::LOCK_SCHEMA).fetch_one(&mut *tx)).await?.try_get(0)?;
     tokio::select! {
         done = apply(&mut tx, wanted) => done?,
-        () = until_gone(settings, backend) => return Err(database::silent(settings).into()),
+        () = until_gone(settings, backend) => return Err(database::timeout_error(settings).into()),
     }
-    Ok(bounded(tx.commit()).await?)
+    Ok(with_timeout(tx.commit()).await?)
 }
 
 async fn apply(tx: &mut PgConnection, wanted: i64) -> Result<(), Fault> {

@@ -15,7 +15,7 @@ use stratavore_raft::{EVENTS_READ_MAX, EventError, Handle};
 use crate::convert::id;
 use crate::history::database::{Database, Fault, statement};
 use crate::history::error::HistoryError;
-use crate::history::query::{Found, Page, Query, fitting};
+use crate::history::query::{Found, Page, Query, matching_types};
 use crate::history::reader::unreadable;
 use crate::history::{History, cursor, fork, schema, sql, store, verify};
 
@@ -133,11 +133,11 @@ async fn in_table(database: &mut Database, table: &str, query: &Query) -> Result
         .bind(store::text(&query.project))
         .bind(&query.runner)
         .bind(store::text(&query.actor))
-        .bind(fitting(&query.types))
+        .bind(matching_types(&query.types))
         .bind(query.audited)
         .bind(&query.verbs)
-        .bind(store::ms(query.since_ms))
-        .bind(store::ms(query.until_ms))
+        .bind(store::to_millis(query.since_ms))
+        .bind(store::to_millis(query.until_ms))
         .bind((query.limit + SPARE_ROWS) as i64);
     let found = database.rows(page).await?.iter().map(found).collect::<Result<Vec<_>, _>>()?;
     let stopped = found.get(query.limit + SPARE_ROWS - 1).map(|last| last.id);
@@ -189,7 +189,7 @@ fn in_log(raft: &Handle, query: &Query) -> Result<Page, EventError> {
         events.retain(|event| after < event.id && event.id < before);
         let Some(last) = events.last() else { return Ok(Page { found, stopped: None }) };
         at = last.id;
-        found.extend(events.into_iter().filter(|event| query.fits(event)).map(Found::from));
+        found.extend(events.into_iter().filter(|event| query.matches(event)).map(Found::from));
         if found.len() > query.limit {
             break;
         }

@@ -63,9 +63,9 @@ pub(crate) async fn write(database: &mut Database, write: &Write) -> Result<bool
     crash_point::reached(CrashPoint::CursorMoved);
     if let Some((gap, hmac)) = &write.gap {
         statement(sql::INSERT_GAP)
-            .bind(ms(gap.at.0))
-            .bind(number(gap.before.incarnation))
-            .bind(number(gap.before.index))
+            .bind(to_millis(gap.at.0))
+            .bind(to_bigint(gap.before.incarnation))
+            .bind(to_bigint(gap.before.index))
             .bind(&gap.reason)
             .bind(gap.link)
             .bind(hmac)
@@ -93,12 +93,12 @@ async fn move_cursor(connection: &mut PgConnection, write: &Write) -> Result<boo
         CursorMove::Forward { from, rebuilt } => {
             let moved = statement(sql::MOVE_CURSOR)
                 .bind(&write.cluster)
-                .bind(number(write.incarnation))
-                .bind(number(upto.incarnation))
-                .bind(number(upto.index))
+                .bind(to_bigint(write.incarnation))
+                .bind(to_bigint(upto.incarnation))
+                .bind(to_bigint(upto.index))
                 .bind(i64::from(upto.ordinal))
-                .bind(number(from.incarnation))
-                .bind(number(from.index))
+                .bind(to_bigint(from.incarnation))
+                .bind(to_bigint(from.index))
                 .bind(i64::from(from.ordinal))
                 .bind(*rebuilt)
                 .bind(write.link)
@@ -121,18 +121,18 @@ async fn insert_cursor(
 ) -> Result<bool, sqlx::Error> {
     statement(sql::LOCK_SCHEMA).execute(&mut *connection).await?;
     let active = statement(sql::LOCK_CURSOR).fetch_optional(&mut *connection).await?;
-    if active.map(|row| unsigned(&row, 0)).transpose()? != fork.and_then(|fork| fork.holder) {
+    if active.map(|row| unsigned(&row, 0)).transpose()? != fork.and_then(|fork| fork.active_incarnation) {
         return Ok(false);
     }
     if let Some(fork) = fork
-        && !fork.leave(connection).await?
+        && !fork.abandon_other_history(connection).await?
     {
         return Ok(false);
     }
     let upto = id(write.upto);
     statement(sql::INSERT_CURSOR)
         .bind(&write.cluster)
-        .bind(number(write.incarnation))
+        .bind(to_bigint(write.incarnation))
         .bind(upto.0)
         .bind(upto.1)
         .bind(upto.2)
@@ -143,8 +143,7 @@ async fn insert_cursor(
 }
 
 /// Adds `ON CONFLICT DO NOTHING` to an insert only if `overlaps`, since it makes each row about 50 % slower.
-// RENAME: insert_sql
-pub(crate) fn inserting(statement: &'static str, overlaps: bool) -> SqlStr {
+pub(crate) fn insert_sql(statement: &'static str, overlaps: bool) -> SqlStr {
     if overlaps {
         AssertSqlSafe(format!("{statement} ON CONFLICT DO NOTHING")).into_sql_str()
     } else {
@@ -165,7 +164,7 @@ async fn insert_events(connection: &mut PgConnection, write: &Write) -> Result<(
         event.audit.as_deref().map(|a| of(a).to_owned())
     };
     let (at, incarnation, index, ordinal) = ids(batch);
-    statement(inserting(sql::INSERT_EVENTS, write.overlaps))
+    statement(insert_sql(sql::INSERT_EVENTS, write.overlaps))
         .bind(at)
         .bind(incarnation)
         .bind(index)
@@ -192,15 +191,15 @@ async fn insert_events(connection: &mut PgConnection, write: &Write) -> Result<(
 fn ids(batch: &Batch) -> (Vec<i64>, Vec<i64>, Vec<i64>, Vec<i64>) {
     let events = || batch.events.iter();
     (
-        events().map(|event| ms(event.at.0)).collect(),
-        events().map(|event| number(event.id.incarnation)).collect(),
-        events().map(|event| number(event.id.index)).collect(),
+        events().map(|event| to_millis(event.at.0)).collect(),
+        events().map(|event| to_bigint(event.id.incarnation)).collect(),
+        events().map(|event| to_bigint(event.id.index)).collect(),
         events().map(|event| i64::from(event.id.ordinal)).collect(),
     )
 }
 
 async fn insert_rows(connection: &mut PgConnection, batch: &Batch) -> Result<(), sqlx::Error> {
-    let (incarnation, index) = (number(batch.seen_incarnation), number(batch.seen_index));
+    let (incarnation, index) = (to_bigint(batch.seen_incarnation), to_bigint(batch.seen_index));
     let projects = || batch.projects.iter();
     if !batch.projects.is_empty() {
         let names = projects().map(|row| row.name.clone()).collect::<Vec<_>>();
@@ -210,7 +209,7 @@ async fn insert_rows(connection: &mut PgConnection, batch: &Batch) -> Result<(),
             .bind(projects().map(|row| text(&row.path)).collect::<Vec<_>>())
             .bind(projects().map(|row| json(&row.command)).collect::<Vec<_>>())
             .bind(&quotas)
-            .bind(projects().map(|row| ms(row.created_at_ms)).collect::<Vec<_>>())
+            .bind(projects().map(|row| to_millis(row.created_at_ms)).collect::<Vec<_>>())
             .bind(incarnation)
             .bind(index)
             .execute(&mut *connection)
@@ -229,7 +228,7 @@ async fn insert_rows(connection: &mut PgConnection, batch: &Batch) -> Result<(),
 
 async fn upsert_runners(connection: &mut PgConnection, batch: &Batch) -> Result<(), sqlx::Error> {
     let rows = || batch.runners.iter();
-    let time = |at: Option<u64>| at.map(ms);
+    let time = |at: Option<u64>| at.map(to_millis);
     statement(sql::UPSERT_RUNNERS)
         .bind(rows().map(|row| row.id.clone()).collect::<Vec<_>>())
         .bind(rows().map(|row| row.project.clone()).collect::<Vec<_>>())
@@ -250,8 +249,8 @@ async fn upsert_runners(connection: &mut PgConnection, batch: &Batch) -> Result<
         .bind(rows().map(|row| time(row.created_at_ms)).collect::<Vec<_>>())
         .bind(rows().map(|row| time(row.started_at_ms)).collect::<Vec<_>>())
         .bind(rows().map(|row| time(row.ended_at_ms)).collect::<Vec<_>>())
-        .bind(number(batch.seen_incarnation))
-        .bind(number(batch.seen_index))
+        .bind(to_bigint(batch.seen_incarnation))
+        .bind(to_bigint(batch.seen_index))
         .execute(connection)
         .await?;
     Ok(())
@@ -314,17 +313,15 @@ pub(crate) async fn newest(database: &mut Database) -> Result<Option<EventId>, s
 }
 
 /// Converts to Postgres's signed `bigint`, saturating. No real index or time is that large.
-// RENAME: to_bigint
-pub(crate) fn number(value: u64) -> i64 {
+pub(crate) fn to_bigint(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }
 
 /// Converts Unix milliseconds, clamped to the year 9999, so that a wrong clock cannot make Postgres refuse a
 /// write.
-// RENAME: to_millis
-pub(crate) fn ms(value: u64) -> i64 {
+pub(crate) fn to_millis(value: u64) -> i64 {
     const YEAR_9999: u64 = 253_402_214_400_000;
-    number(value.min(YEAR_9999))
+    to_bigint(value.min(YEAR_9999))
 }
 
 /// Replaces NUL characters, which Postgres's `text` cannot hold.
@@ -339,7 +336,7 @@ fn json(text: &str) -> String {
 
 /// The columns that name an event.
 pub(crate) fn id(id: EventId) -> (i64, i64, i64) {
-    (number(id.incarnation), number(id.index), i64::from(id.ordinal))
+    (to_bigint(id.incarnation), to_bigint(id.index), i64::from(id.ordinal))
 }
 
 /// The event that the first three columns name; a gap row has the id of the first event after it.

@@ -169,8 +169,8 @@ impl Verification {
             after = (last.try_get(0)?, last.try_get(1)?, last.try_get(2)?);
             for row in &rows {
                 let row = StoredRow::of(row)?;
-                if progress.chain.is_raised_by(row.id) {
-                    progress.chain.branches(links_before(&mut connection, &cursors, row.id).await?);
+                if progress.chain.starts_new_incarnation(row.id) {
+                    progress.chain.allow_predecessors(links_before(&mut connection, &cursors, row.id).await?);
                 }
                 if let Err(found) = progress.take(&row, &row_hmac) {
                     return Ok(SourceProgress { broken: Some(found), ..progress });
@@ -201,8 +201,8 @@ impl Verification {
                 let StoredRow { id, content, hmac } = StoredRow::of(row)?;
                 let hmac = hmac.unwrap_or_default();
                 let is_authentic = match content {
-                    Content::Event(event) => row_hmac.proves(&event, &hmac),
-                    Content::Gap(gap) => row_hmac.proves_gap(&gap, &hmac),
+                    Content::Event(event) => row_hmac.verify_event(&event, &hmac),
+                    Content::Gap(gap) => row_hmac.verify_gap(&gap, &hmac),
                     Content::Other => false,
                 };
                 if !is_authentic && store::unsigned(row, 3)? >= self.since_ms {
@@ -217,7 +217,7 @@ impl Verification {
         if self.since_ms == 0 {
             return Ok(Some((-1, -1, -1)));
         }
-        let row = connection.rows(statement(sql::FIRST_SINCE).bind(store::ms(self.since_ms))).await?.pop();
+        let row = connection.rows(statement(sql::FIRST_SINCE).bind(store::to_millis(self.since_ms))).await?.pop();
         row.map(|row| Ok((row.try_get(0)?, row.try_get(1)?, row.try_get::<i64, _>(2)? - 1))).transpose()
     }
 
@@ -272,14 +272,14 @@ impl SourceProgress {
         let hmac = row.hmac.as_deref().unwrap_or_default();
         match &row.content {
             Content::Gap(gap) => {
-                if gap.link.is_some() && !row_hmac.proves_gap(gap, hmac) {
+                if gap.link.is_some() && !row_hmac.verify_gap(gap, hmac) {
                     return Err(Break::Altered(row.id));
                 }
                 let reason = gap.reason.clone();
                 self.gaps.push(v1::AuditGap { before: Some(id::event_id(row.id)), reason });
                 self.chain.gap(row.id, gap.link)
             }
-            Content::Event(event) if event.link.is_none() || row_hmac.proves(event, hmac) => {
+            Content::Event(event) if event.link.is_none() || row_hmac.verify_event(event, hmac) => {
                 self.chain.event(event)
             }
             Content::Event(_) | Content::Other => Err(Break::Altered(row.id)),
@@ -385,7 +385,7 @@ async fn links_before(
     for older in cursors.iter().filter(|row| row.incarnation < id.incarnation) {
         for upto in [older.abandoned_after, id.index.checked_sub(1)].into_iter().flatten() {
             let newest =
-                statement(sql::LINKS_UPTO).bind(store::number(older.incarnation)).bind(store::number(upto));
+                statement(sql::LINKS_UPTO).bind(store::to_bigint(older.incarnation)).bind(store::to_bigint(upto));
             for row in connection.rows(newest).await? {
                 links.extend(store::link(&row, 0)?);
             }

@@ -18,7 +18,7 @@ use tokio::sync::{broadcast, mpsc, oneshot};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-use crate::hosts::sent_state::{Arrival, SentState, Touched};
+use crate::hosts::sent_state::{NewConnection, SentState, ChangedRunners};
 use crate::hosts::welcome::Periods;
 use crate::link::hub::LinkHandle;
 
@@ -39,8 +39,7 @@ pub(crate) struct Connected {
     pub(crate) host_epoch: Epoch,
     /// The runner starts (runner and epoch) that the hello listed. The agent needs no new start request for
     /// them.
-    // RENAME: known_starts
-    pub(crate) known: BTreeSet<(RunnerId, Epoch)>,
+    pub(crate) known_starts: BTreeSet<(RunnerId, Epoch)>,
     /// The runner reports in the hello that are now committed.
     pub(crate) acknowledged: Vec<ObservedKey>,
 }
@@ -132,9 +131,9 @@ impl Dispatch {
 
     /// Sends the first frames of a new link.
     fn welcome(&mut self, connected: Connected) {
-        let Connected { link, host_epoch, known, acknowledged } = connected;
+        let Connected { link, host_epoch, known_starts: known, acknowledged } = connected;
         let (host, serial) = (link.host(), link.serial());
-        let arrival = Arrival { host, serial, host_epoch, known, acknowledged };
+        let arrival = NewConnection { host, serial, host_epoch, known_starts: known, acknowledged };
         let (sent_state, periods) = (&mut self.sent_state, self.periods);
         let messages =
             self.raft.read_with_index(|state, index| sent_state.welcome(state, index, arrival, periods));
@@ -144,7 +143,7 @@ impl Dispatch {
 
     /// Handles the applied batch `first` and all batches queued behind it.
     fn changed(&mut self, first: Arc<AppliedBatch>, changes: &mut broadcast::Receiver<Arc<AppliedBatch>>) {
-        let mut touched = Touched::default();
+        let mut touched = ChangedRunners::default();
         add_batch(&mut touched, &first);
         loop {
             match changes.try_recv() {
@@ -161,7 +160,7 @@ impl Dispatch {
     }
 
     /// Sends each host what changed for it.
-    fn delta(&mut self, touched: &Touched) {
+    fn delta(&mut self, touched: &ChangedRunners) {
         let sent_state = &mut self.sent_state;
         for (host, frames) in self.raft.read(|state| sent_state.delta(state, touched)) {
             self.send_all(host, frames);
@@ -209,8 +208,8 @@ impl Dispatch {
     }
 }
 
-fn add_batch(touched: &mut Touched, batch: &AppliedBatch) {
+fn add_batch(touched: &mut ChangedRunners, batch: &AppliedBatch) {
     touched.index = touched.index.max(batch.index);
     touched.runners.extend(batch.runners.iter().copied());
-    touched.jumped |= batch.jumped;
+    touched.jumped |= batch.state_replaced;
 }

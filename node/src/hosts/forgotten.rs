@@ -22,13 +22,12 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The forgotten hosts that this node has refused and not yet recorded.
 #[derive(Debug, Default)]
-// RENAME: ForgottenHosts
-pub(crate) struct Forgotten {
+pub(crate) struct ForgottenHosts {
     refused: Mutex<BTreeMap<HostId, SpkiHash>>,
     added: Notify,
 }
 
-impl Forgotten {
+impl ForgottenHosts {
     /// Queues a refused host for recording, if it is a forgotten one. Called during the TLS handshake. A host
     /// that is already recorded retries every few seconds, and costs only a lookup in memory.
     pub(crate) fn refused(&self, raft: &Handle, host: HostId, spki: SpkiHash) {
@@ -64,7 +63,7 @@ pub(crate) async fn run(
 
 /// Waits for refused hosts and records them. It retries failures itself instead of waiting for the host's
 /// next connection, because the leader delays placement only for a short time (`FORGOTTEN_HOSTS_WAIT`).
-async fn record_refused_hosts(forgotten: &Forgotten, raft: &Handle, node: NodeId) {
+async fn record_refused_hosts(forgotten: &ForgottenHosts, raft: &Handle, node: NodeId) {
     forgotten.added.notified().await;
     for (host, spki) in forgotten.take() {
         while raft.read(|state| state.has_forgotten(host, &spki))

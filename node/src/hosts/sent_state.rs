@@ -20,16 +20,14 @@ const EMPTY_SETS_PER_SENT: u32 = 20;
 
 /// A new connection whose first message, the hello, has been committed.
 #[derive(Debug)]
-// RENAME: NewConnection
-pub struct Arrival {
+pub struct NewConnection {
     pub host: HostId,
     /// A number that is unique among the connections of this process.
     pub serial: u64,
     pub host_epoch: Epoch,
     /// The runner starts (runner and epoch) that the hello listed. The agent needs no new start request for
     /// them.
-    // RENAME: known_starts
-    pub known: BTreeSet<(RunnerId, Epoch)>,
+    pub known_starts: BTreeSet<(RunnerId, Epoch)>,
     /// The runner reports in the hello that are now committed.
     pub acknowledged: Vec<ObservedKey>,
 }
@@ -48,8 +46,7 @@ struct AgentView {
 
 /// The runners that a sequence of applied Raft batches has changed.
 #[derive(Debug, Default)]
-// RENAME: ChangedRunners
-pub struct Touched {
+pub struct ChangedRunners {
     /// The Raft index of the newest batch.
     pub index: u64,
     pub runners: BTreeSet<RunnerId>,
@@ -80,10 +77,10 @@ impl SentState {
         &mut self,
         state: &State,
         index: u64,
-        arrival: Arrival,
+        arrival: NewConnection,
         periods: Periods,
     ) -> Vec<node_message::Message> {
-        let Arrival { host, serial, host_epoch, known, acknowledged } = arrival;
+        let NewConnection { host, serial, host_epoch, known_starts: known, acknowledged } = arrival;
         let needs_start = |line: &DesiredRunner| !known.contains(&(line.runner, line.epoch));
         let (mut frames, sent) = FullSet::of(state, host, host_epoch, needs_start).into_frames(index);
         if is_superseded(state, host, host_epoch) {
@@ -122,7 +119,7 @@ impl SentState {
     /// Returns the delta for each host that `touched` affects. A frame carries the index of the newest batch
     /// in `touched`, although `state` may be newer, because later changes to other runners have not been
     /// examined yet.
-    pub fn delta(&mut self, state: &State, touched: &Touched) -> Vec<(HostId, Vec<v1::Desired>)> {
+    pub fn delta(&mut self, state: &State, touched: &ChangedRunners) -> Vec<(HostId, Vec<v1::Desired>)> {
         let mut lines: BTreeMap<HostId, Vec<v1::DesiredRunner>> = BTreeMap::new();
         for runner in &touched.runners {
             if let Some((host, line)) = self.delta_of(state, *runner, touched.index) {
@@ -258,7 +255,7 @@ mod tests {
             (State::new(), SentState::default(), "0000000001".parse().unwrap());
         let host_epoch = Epoch { incarnation: 1, index: 1 };
         let arrival =
-            Arrival { host, serial: 1, host_epoch, known: BTreeSet::new(), acknowledged: Vec::new() };
+            NewConnection { host, serial: 1, host_epoch, known_starts: BTreeSet::new(), acknowledged: Vec::new() };
         sent_state.welcome(
             &state,
             1,

@@ -15,13 +15,13 @@ use futures::FutureExt;
 use rustls_pki_types::CertificateDer;
 use stratavore_certs::tls::{Admission, KeyStatus};
 use stratavore_certs::{Identity, SpkiHash};
-use stratavore_model::{Actor, NodeId, REVISED_SINCE, State, query};
+use stratavore_model::{Actor, NodeId, VERSION_6, State, query};
 use stratavore_proto::v1;
 use stratavore_raft::Handle;
 use tokio_util::sync::CancellationToken;
 
 use crate::convert;
-use crate::hosts::forgotten::Forgotten;
+use crate::hosts::forgotten::ForgottenHosts;
 use crate::identity::first_nodes::Trust;
 use crate::listen::bounds::CONNECTIONS_MAX;
 
@@ -58,7 +58,7 @@ pub(crate) struct Registry {
     trust: Trust,
     /// Node keys that other registered nodes have reported to this one.
     introduced: Mutex<BTreeMap<NodeId, Vec<u8>>>,
-    forgotten: Forgotten,
+    forgotten: ForgottenHosts,
 }
 
 impl Registry {
@@ -66,7 +66,7 @@ impl Registry {
     /// received when it joined.
     pub(crate) fn new(trust: Trust) -> Self {
         let (raft, introduced) = (Mutex::new(None), Mutex::default());
-        Self { raft, trust, introduced, forgotten: Forgotten::default() }
+        Self { raft, trust, introduced, forgotten: ForgottenHosts::default() }
     }
 
     /// From now on the applied state decides.
@@ -99,14 +99,13 @@ impl Registry {
     }
 
     /// The refused hosts that joined after the backup from which this cluster was restored (rule P30).
-    pub(crate) const fn forgotten(&self) -> &Forgotten {
+    pub(crate) const fn forgotten(&self) -> &ForgottenHosts {
         &self.forgotten
     }
 
     /// Stores the node keys that a registered node has reported. They admit nodes that this node's lagging
     /// state does not contain yet.
-    // RENAME: add_reported_keys
-    pub(crate) fn introduce(&self, nodes: Vec<v1::TrustedNode>) {
+    pub(crate) fn add_reported_keys(&self, nodes: Vec<v1::TrustedNode>) {
         let keys = nodes.into_iter().map(|node| (NodeId(node.id), node.spki_sha256.to_vec()));
         self.introduced.lock().unwrap_or_else(PoisonError::into_inner).extend(keys);
     }
@@ -122,13 +121,12 @@ impl Registry {
     /// registry in two ways. A node that this node's lagging state does not know yet is admitted if a
     /// registered node has reported its key, so that it can bring this node up to date. And a removed node is
     /// admitted until it has left the Raft membership, because that change needs its acknowledgements.
-    // RENAME: node_key_status
-    pub(crate) fn judge_node(&self, actor: &Actor, spki: &[u8; 32]) -> KeyStatus {
+    pub(crate) fn node_key_status(&self, actor: &Actor, spki: &[u8; 32]) -> KeyStatus {
         let Actor::Node(node) = actor else { return KeyStatus::Unknown };
         let Some(raft) = self.raft() else { return self.status_without_state(*node, spki) };
         let (known, next, all_report_keys) = raft.read(|state| {
             let next = state.cluster().map(|cluster| cluster.next_node);
-            (query::admission(state, spki, actor), next, state.is_at(REVISED_SINCE))
+            (query::admission(state, spki, actor), next, state.is_at(VERSION_6))
         });
         match known {
             _ if next.is_none() => self.status_without_state(*node, spki),
@@ -157,7 +155,7 @@ impl Registry {
     /// connections, so that both close together.
     fn open_connection_status(&self, peer: &Peer) -> KeyStatus {
         match peer.actor {
-            Actor::Node(_) => self.judge_node(&peer.actor, &peer.spki),
+            Actor::Node(_) => self.node_key_status(&peer.actor, &peer.spki),
             _ => self.key_status(&peer.actor, &peer.spki),
         }
     }
@@ -173,7 +171,7 @@ pub(crate) struct NodeRegistry(pub(crate) Arc<Registry>);
 impl Admission for NodeRegistry {
     fn admit(&self, identity: &Identity, spki: &SpkiHash) -> KeyStatus {
         convert::identity::actor(identity)
-            .map_or(KeyStatus::Unknown, |actor| self.0.judge_node(&actor, &spki.0))
+            .map_or(KeyStatus::Unknown, |actor| self.0.node_key_status(&actor, &spki.0))
     }
 }
 
@@ -205,21 +203,20 @@ struct OpenConnection {
 
 /// The registration of one open connection. Dropping it unregisters the connection.
 #[derive(Debug)]
-// RENAME: ConnectionGuard
-pub(crate) struct ConnectionPlace {
+pub(crate) struct ConnectionGuard {
     connections: Connections,
     key: u64,
     token: CancellationToken,
 }
 
-impl ConnectionPlace {
+impl ConnectionGuard {
     /// Cancelled when the connection must be closed.
     pub(crate) fn token(&self) -> &CancellationToken {
         &self.token
     }
 }
 
-impl Drop for ConnectionPlace {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         self.connections.open.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.key);
     }
@@ -232,8 +229,7 @@ impl Connections {
     }
 
     /// Registers a connection, or returns `None` if the node has too many.
-    // RENAME: register
-    pub(crate) fn enter(&self, peer: Option<&Peer>) -> Option<ConnectionPlace> {
+    pub(crate) fn register(&self, peer: Option<&Peer>) -> Option<ConnectionGuard> {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         if open.len() >= OPEN_CONNECTIONS_MAX {
             return None;
@@ -241,7 +237,7 @@ impl Connections {
         let key = self.next.fetch_add(1, Ordering::Relaxed);
         let token = self.stop.child_token();
         open.insert(key, OpenConnection { peer: peer.cloned(), token: token.clone() });
-        Some(ConnectionPlace { connections: self.clone(), key, token })
+        Some(ConnectionGuard { connections: self.clone(), key, token })
     }
 
     /// The number of open connections.
@@ -311,7 +307,7 @@ mod tests {
         assert!(registry.is_vouched_for(NodeId(3), &[7; 32]));
         assert!(!registry.is_vouched_for(NodeId(3), &[8; 32]));
         assert!(!registry.is_vouched_for(NodeId(4), &[7; 32]));
-        registry.introduce(vec![v1::TrustedNode { id: 4, spki_sha256: vec![7; 32].into() }]);
+        registry.add_reported_keys(vec![v1::TrustedNode { id: 4, spki_sha256: vec![7; 32].into() }]);
         assert!(registry.is_vouched_for(NodeId(4), &[7; 32]));
     }
 }

@@ -140,7 +140,7 @@ impl OwnCertificate {
 
     fn renew_if_due(&self) {
         let current = self.ports.own.borrow().clone();
-        let now_s = self.raft.stamped(id::now()).0 / 1000;
+        let now_s = self.raft.leader_time_or(id::now()).0 / 1000;
         // Also renew a certificate that is not valid yet, issued while the clock was ahead. Nodes and agents
         // of the first release refuse it.
         let due = |validity: Validity| validity.renewal_due(now_s) || now_s < validity.not_before_unix_s;

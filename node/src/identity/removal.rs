@@ -42,20 +42,17 @@ impl Removal {
     }
 
     /// Records that `node`, which has authenticated, refused this node's key as revoked.
-    // RENAME: record_report
-    pub(crate) fn told_by(&self, node: NodeId) {
+    pub(crate) fn record_report(&self, node: NodeId) {
         self.reporters.send_if_modified(|reporters| reporters.insert(node));
     }
 
     /// Whether any node has reported the removal.
-    // RENAME: is_reported
-    pub(crate) fn is_told(&self) -> bool {
+    pub(crate) fn is_reported(&self) -> bool {
         !self.reporters.borrow().is_empty()
     }
 
     /// Waits until this node must stop because it was removed.
-    // RENAME: wait_until_removed
-    pub(crate) async fn happened(&self, raft: Handle) -> RemovalSource {
+    pub(crate) async fn wait_until_removed(&self, raft: Handle) -> RemovalSource {
         let mut left = raft.removed();
         let left = async {
             // An error means that raft has ended, which is reported elsewhere.
@@ -96,7 +93,7 @@ impl Removal {
                 with_quorum_since = None;
                 let voters = raft.membership().voters().collect();
                 if no_quorum_is_left(&voters, &reported_by) {
-                    return RemovalSource::Removed(format!("{} say so", names(&reported_by)));
+                    return RemovalSource::Removed(format!("{} say so", format_nodes(&reported_by)));
                 }
                 if alone_since.get_or_insert_with(Instant::now).elapsed() >= QUORUM_WAIT {
                     return RemovalSource::LeftBehind(reported_by);
@@ -121,8 +118,7 @@ pub(crate) fn no_quorum_is_left(voters: &BTreeSet<NodeId>, reporters: &BTreeSet<
 }
 
 /// Formats node ids as `node 3` or `nodes 1, 2`.
-// RENAME: format_nodes
-pub(crate) fn names(nodes: &BTreeSet<NodeId>) -> String {
+pub(crate) fn format_nodes(nodes: &BTreeSet<NodeId>) -> String {
     let list: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     format!("node{} {}", if list.len() == 1 { "" } else { "s" }, list.join(", "))
 }
@@ -147,7 +143,7 @@ mod tests {
 
     #[test]
     fn nodes_are_named() {
-        assert_eq!(names(&set(&[3])), "node 3");
-        assert_eq!(names(&set(&[2, 1])), "nodes 1, 2");
+        assert_eq!(format_nodes(&set(&[3])), "node 3");
+        assert_eq!(format_nodes(&set(&[2, 1])), "nodes 1, 2");
     }
 }

@@ -121,8 +121,7 @@ pub(crate) fn read(path: &Path) -> Result<Vec<RemovedKey>, Failure> {
 ///
 /// # Errors
 /// The file system refused.
-// RENAME: create
-pub(crate) fn begin(data_dir: &Path, keys: &[RemovedKey]) -> io::Result<()> {
+pub(crate) fn create(data_dir: &Path, keys: &[RemovedKey]) -> io::Result<()> {
     append(&data_dir.join(FILE), &render(keys))
 }
 
@@ -156,7 +155,7 @@ mod tests {
     fn p30_what_is_appended_is_read_and_a_torn_line_is_not() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(FILE);
-        begin(dir.path(), &[key(1), key(2)]).unwrap();
+        create(dir.path(), &[key(1), key(2)]).unwrap();
         append(&path, &render(&[key(2), key(3)])).unwrap();
         append(&path, "0404").unwrap();
         assert_eq!(read(&path).unwrap(), [key(1), key(2), key(3)]);

@@ -66,7 +66,7 @@ mod tests {
     use std::sync::Arc;
 
     use stratavore_model::{
-        COMMAND_VERSION, ClusterRecord, Incarnation, LeaseNumbers, Millis, NodeAddresses, NodeRecord, Row,
+        NEWEST_CLUSTER_VERSION, ClusterRecord, Incarnation, LeaseSettings, Millis, NodeAddresses, NodeRecord, Row,
     };
 
     use super::*;
@@ -76,10 +76,10 @@ mod tests {
             id: "0123456789abcdef".parse().unwrap(),
             incarnation: Incarnation { n: 1, nonce: [0; 16] },
             created_at: Millis(1),
-            lease: LeaseNumbers::default(),
+            lease: LeaseSettings::default(),
             ca_cert_der: vec![],
             ca_key_der: SecretBytes::new(vec![]),
-            version: COMMAND_VERSION,
+            version: NEWEST_CLUSTER_VERSION,
             next_node: NodeId(4),
             raised_at_index: 0,
             maintenance: None,
@@ -97,7 +97,7 @@ mod tests {
                 addresses: NodeAddresses::default(),
                 spki: [0; 32],
                 version: String::new(),
-                max_version: COMMAND_VERSION,
+                max_version: NEWEST_CLUSTER_VERSION,
                 joined_at: Millis(1),
                 removed: removed.contains(&id),
             })

@@ -13,7 +13,7 @@ use stratavore_proto::v1;
 
 use crate::convert::id;
 use crate::leader::idle;
-use crate::leader::lease::{HostView, Leases, Moment, Renewal, RenewalAnswer, World};
+use crate::leader::lease::{HostView, Leases, Moment, Renewal, RenewalAnswer, LeaseState};
 
 /// The answer that is sent to the agent.
 #[derive(Debug, Clone, PartialEq)]
@@ -29,18 +29,15 @@ pub struct RenewalDecision {
     pub reachable: Option<Command>,
     /// `None` while the outcome of a proposed fence is unknown: the leader may then neither grant nor refuse
     /// (rule P7).
-    // RENAME: answer
-    pub word: Option<RenewalReply>,
+    pub answer: Option<RenewalReply>,
     /// A command to propose after the answer is sent.
-    // RENAME: follow_up
-    pub due: Option<Command>,
+    pub follow_up: Option<Command>,
 }
 
 /// Decides a renewal. `state` is the applied state at index `at`. The caller must read it after a majority
 /// has confirmed, since the renewal arrived, that this node still leads (rule P5). `idle_per_second` is the
 /// setting `daemon.idle_renewals_per_second`.
-// RENAME: decide_renewal
-pub fn judge(
+pub fn decide_renewal(
     leases: &mut Leases,
     state: &State,
     at: u64,
@@ -51,7 +48,7 @@ pub fn judge(
 ) -> RenewalDecision {
     let Some(claimed_epoch) = renewal.host_epoch.map(id::epoch_of) else {
         return RenewalDecision {
-            word: Some(RenewalReply::Refused(fenced(state, host))),
+            answer: Some(RenewalReply::Refused(fenced_refusal(state, host))),
             ..RenewalDecision::default()
         };
     };
@@ -63,7 +60,7 @@ pub fn judge(
         RenewalAnswer::Grant { unbounded, phase, widen_ms } => RenewalDecision {
             reachable: unreachable
                 .then_some(Command::HostReachable(HostReachable { host, host_epoch: claimed_epoch })),
-            word: Some(RenewalReply::Grant(v1::Grant {
+            answer: Some(RenewalReply::Grant(v1::Grant {
                 renewal: Some(renewal),
                 unbounded,
                 bounding: phase != 0,
@@ -71,14 +68,14 @@ pub fn judge(
                 phase,
                 idle_renew_ms: idle::renew_ms(state, host, idle_per_second),
             })),
-            due,
+            follow_up: due,
         },
         RenewalAnswer::Fenced => RenewalDecision {
-            word: Some(RenewalReply::Refused(fenced(state, host))),
-            due,
+            answer: Some(RenewalReply::Refused(fenced_refusal(state, host))),
+            follow_up: due,
             ..RenewalDecision::default()
         },
-        RenewalAnswer::Silence => RenewalDecision { due, ..RenewalDecision::default() },
+        RenewalAnswer::NoAnswer => RenewalDecision { follow_up: due, ..RenewalDecision::default() },
     }
 }
 
@@ -99,8 +96,7 @@ fn terms_of(state: &State, host: HostId, renewal: &v1::Renewal) -> (Option<Grant
 
 /// Builds the refusal for a host whose host epoch has ended. It lists the runners that the agent must kill
 /// before the host is admitted again (rule P3).
-// RENAME: fenced_refusal
-pub(crate) fn fenced(state: &State, host: HostId) -> v1::Refused {
+pub(crate) fn fenced_refusal(state: &State, host: HostId) -> v1::Refused {
     let covered = state.host(host).map(|record| record.covered.clone()).unwrap_or_default();
     let to_message = |(runner, epoch): (stratavore_model::RunnerId, Epoch)| v1::RunnerEpoch {
         runner: runner.to_string(),
@@ -137,7 +133,7 @@ fn views(state: &State, host: &HostRecord) -> impl Iterator<Item = HostView> + u
     std::iter::once(view).chain(extra_views)
 }
 
-impl World for State {
+impl LeaseState for State {
     fn hosts(&self) -> Vec<HostView> {
         let mut all = Vec::with_capacity(Self::hosts(self).len());
         Self::hosts(self).for_each(|host| all.extend(views(self, host)));

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use stratavore_model::LeaseBound;
-use stratavore_model::command::{ConfirmReboot, FenceHost, ForgoList, HostUnreachable, LeaseBounded};
+use stratavore_model::command::{ConfirmReboot, FenceHost, StopWaitingForHost, HostUnreachable, LeaseBounded};
 use stratavore_model::query::{Coverable, GrantTerms};
 use stratavore_model::{COVERED_MAX, Command, Covered, Epoch, HostId, waited_enough};
 
@@ -58,8 +58,7 @@ impl HostView {
 }
 
 /// The applied state, as this logic reads it. Queries that cost a scan are made for unresponsive hosts only.
-// RENAME: LeaseState
-pub trait World {
+pub trait LeaseState {
     /// Every host that still needs tracking.
     fn hosts(&self) -> Vec<HostView>;
     /// The host's runners that a fence may declare dead, each with its hold (rule P7).
@@ -108,8 +107,7 @@ pub enum RenewalAnswer {
     Fenced,
     /// No answer. A fence has been proposed and its outcome is unknown, so the leader may neither grant nor
     /// refuse (rule P7).
-    // RENAME: NoAnswer
-    Silence,
+    NoAnswer,
 }
 
 /// The lease timers of all hosts, for one Raft term.
@@ -127,7 +125,7 @@ pub struct Leases {
     /// the applied log index at which this leader began the phase. An entry is always applied between two
     /// phases of a host, so no two of them have the same number, even if the leader changed.
     bounding: BTreeMap<(HostId, Epoch), u64>,
-    /// When the leader last proposed `ForgoList` for each host, that is, to stop waiting for the host's list
+    /// When the leader last proposed `StopWaitingForHost` for each host, that is, to stop waiting for the host's list
     /// of runners (rule P30).
     list_wait_end_proposed_at: BTreeMap<HostId, Moment>,
 }
@@ -146,8 +144,7 @@ impl Leases {
     }
 
     /// Since when the host epoch has been silent.
-    // RENAME: silent_since
-    pub fn since(&self, host: HostId, host_epoch: Epoch) -> Option<Moment> {
+    pub fn silent_since(&self, host: HostId, host_epoch: Epoch) -> Option<Moment> {
         self.timers.get(&(host, host_epoch)).copied()
     }
 
@@ -158,7 +155,7 @@ impl Leases {
             return (RenewalAnswer::Fenced, None);
         };
         if self.in_flight.contains(&key) {
-            return (RenewalAnswer::Silence, None);
+            return (RenewalAnswer::NoAnswer, None);
         }
         let timer = self.timers.entry(key).or_insert(self.began);
         *timer = (*timer).max(renewal.received);
@@ -187,7 +184,7 @@ impl Leases {
 
     /// Checks every timer and returns the commands to propose. Runners are not looked up for hosts that renew in time: there may be
     /// 20,000 such hosts, and this runs twenty times per lease.
-    pub fn on_tick(&mut self, now: Moment, state: &impl World) -> Vec<Command> {
+    pub fn on_tick(&mut self, now: Moment, state: &impl LeaseState) -> Vec<Command> {
         let hosts = state.hosts();
         let shortest_ms = hosts.iter().map(|view| view.ttl_ms).min().unwrap_or(u64::MAX);
         let gap = now.saturating_sub(self.last_tick);
@@ -232,7 +229,7 @@ impl Leases {
 
     /// Adds to `due` the commands that one host's silence calls for: mark it unreachable, fence its runners
     /// (rule P7), confirm its reboot (rule P8), or stop waiting for its list of runners (rule P30).
-    fn check_host(&mut self, now: Moment, view: &HostView, state: &impl World, due: &mut Vec<Command>) {
+    fn check_host(&mut self, now: Moment, view: &HostView, state: &impl LeaseState, due: &mut Vec<Command>) {
         let host = view.host;
         if let Some(host_epoch) = view.live.or(view.fenced) {
             let waited_ms = self.waited(now, host, host_epoch);
@@ -262,14 +259,14 @@ impl Leases {
             && waited_enough(state.hold_max_ms(), waited_ms)
             && self.should_end_list_wait(host, now, state)
         {
-            due.push(Command::ForgoList(ForgoList { host, waited_ms }));
+            due.push(Command::StopWaitingForHost(StopWaitingForHost { host, waited_ms }));
         }
     }
 
-    /// Whether to propose `ForgoList` for the host now; if so, records the time. The command is refused while
+    /// Whether to propose `StopWaitingForHost` for the host now; if so, records the time. The command is refused while
     /// the host may have a `keep` runner (rule P30). An operator may resolve that later, so it is proposed
     /// again, at most once per longest hold.
-    fn should_end_list_wait(&mut self, host: HostId, now: Moment, state: &impl World) -> bool {
+    fn should_end_list_wait(&mut self, host: HostId, now: Moment, state: &impl LeaseState) -> bool {
         let pause = Duration::from_millis(state.hold_max_ms());
         let due = self
             .list_wait_end_proposed_at
@@ -283,7 +280,7 @@ impl Leases {
 
     /// How long the host epoch has been silent, in ms; 0 if it has no timer.
     fn waited(&self, now: Moment, host: HostId, host_epoch: Epoch) -> u64 {
-        self.since(host, host_epoch).map_or(0, |since| millis(now.saturating_sub(since)))
+        self.silent_since(host, host_epoch).map_or(0, |since| millis(now.saturating_sub(since)))
     }
 
     /// Records the outcome of a proposal. `applied` is true if its entry, or a later one of this term, is

@@ -9,13 +9,13 @@
 use std::sync::{Arc, Mutex as StdMutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use stratavore_model::{COVERED_MAX, Command, Epoch, HostId, LeaseNumbers, State};
+use stratavore_model::{COVERED_MAX, Command, Epoch, HostId, LeaseSettings, State};
 use stratavore_proto::v1;
 use tokio::sync::{Mutex, mpsc};
 use tokio_util::sync::CancellationToken;
 
 use crate::leader::Term;
-use crate::leader::judge::{RenewalDecision, RenewalReply, judge};
+use crate::leader::judge::{RenewalDecision, RenewalReply, decide_renewal};
 use crate::leader::lease::{Leases, Moment};
 use crate::pace::Pace;
 use crate::peer::reply_to::ReplyTo;
@@ -76,16 +76,14 @@ impl Renewals {
     }
 
     /// Queues a renewal for this node to decide, if it leads. A full queue drops it: the agent sends the next one in two seconds.
-    // RENAME: submit
-    pub(crate) fn judge(&self, request: Request) {
+    pub(crate) fn submit(&self, request: Request) {
         self.sender.try_send(request).ok();
     }
 
     /// How long the host epoch has been silent. `None` if this node does not lead or has no timer for it.
-    // RENAME: silence
-    pub(crate) fn age(&self, host: HostId, host_epoch: Epoch) -> Option<Duration> {
+    pub(crate) fn silence(&self, host: HostId, host_epoch: Epoch) -> Option<Duration> {
         let timers = locked(&self.timers).upgrade()?;
-        let since = locked(&timers.leases).since(host, host_epoch)?;
+        let since = locked(&timers.leases).silent_since(host, host_epoch)?;
         Some(timers.origin.elapsed().saturating_sub(since))
     }
 }
@@ -156,7 +154,7 @@ impl Liveness {
     /// Repeats quorum rounds until one succeeds. Renewals stay queued meanwhile: dropping them would make
     /// their hosts look silent (rule P13).
     async fn wait_for_quorum(&self) {
-        while let Err(error) = self.term.raft.confirm_lead().await {
+        while let Err(error) = self.term.raft.confirm_leadership().await {
             tracing::debug!(%error, "no quorum confirms this leader");
             tokio::time::sleep(ROUND_PAUSE).await;
         }
@@ -169,8 +167,8 @@ impl Liveness {
         let (mut now_reachable, mut replies_to_send, mut follow_ups) = (Vec::new(), Vec::new(), Vec::new());
         for Request { host, renewal, received, reply } in batch.drain(..) {
             let received = received.saturating_duration_since(self.timers.origin);
-            let RenewalDecision { reachable, word, due } = self.term.raft.read_with_index(|state, at| {
-                judge(&mut self.leases(), state, at, host, renewal, received, self.idle_per_second)
+            let RenewalDecision { reachable, answer: word, follow_up: due } = self.term.raft.read_with_index(|state, at| {
+                decide_renewal(&mut self.leases(), state, at, host, renewal, received, self.idle_per_second)
             });
             now_reachable.extend(reachable);
             follow_ups.extend(due);
@@ -253,7 +251,7 @@ fn runners_named(command: &Command) -> usize {
     }
 }
 
-fn lease_settings(state: &State) -> LeaseNumbers {
+fn lease_settings(state: &State) -> LeaseSettings {
     state.cluster().map(|cluster| cluster.lease).unwrap_or_default()
 }
 

@@ -170,7 +170,7 @@ impl Membership {
         let done = match step {
             MembershipChange::Learner { node, address } => raft.add_learner(&view, node, address).await,
             MembershipChange::Address { node, address } => raft.set_address(&view, node, address).await,
-            MembershipChange::Voters(voters) => raft.set_votes(&view, voters).await,
+            MembershipChange::Voters(voters) => raft.set_voters(&view, voters).await,
             MembershipChange::Drop(node) => raft.remove_learner(&view, node).await,
             MembershipChange::HandOver => raft
                 .transfer_leadership(None)

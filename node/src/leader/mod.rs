@@ -62,7 +62,7 @@ impl Term {
 
     /// The timestamp that an entry proposed now would get (rule P4).
     pub(crate) fn now(&self) -> Millis {
-        self.raft.stamped(id::now())
+        self.raft.leader_time_or(id::now())
     }
 
     /// Proposes the commands as one entry. They are applied in order, and each succeeds or fails separately.
@@ -118,7 +118,7 @@ impl Leader {
             // A quarantined node, whose state differs from the majority's, must make no decisions even if it
             // briefly leads (rule P24).
             let is_healthy = quarantined.borrow_and_update().is_none();
-            let led_term = (now.me && is_healthy).then_some(now.term);
+            let led_term = (now.is_leader && is_healthy).then_some(now.term);
             if group.as_ref().map(|(term, _)| *term) != led_term {
                 if let Some((term, tasks)) = group.take() {
                     tracing::info!(term, "no longer leading, its loops stop");

@@ -15,7 +15,7 @@ use tokio::sync::broadcast;
 use tokio_util::sync::CancellationToken;
 
 use crate::leader::Term;
-use crate::leader::planning_input::{PlanningInput, StateClock, planning_input};
+use crate::leader::planning_input::{QueuePlan, StateClock, plan_queue};
 
 /// Fallback in case a wake-up is ever missed.
 const FALLBACK_INTERVAL: Duration = Duration::from_secs(5);
@@ -218,8 +218,8 @@ impl Placement {
     fn plan(&mut self) -> Option<Planned> {
         let (started, wall, moment) = (Instant::now(), self.term.now(), self.origin.elapsed());
         let clock = &mut self.clock;
-        let PlanningInput { plan, due, at } =
-            self.term.raft.read(|state| planning_input(clock, state, wall, moment))?;
+        let QueuePlan { plan, due, at } =
+            self.term.raft.read(|state| plan_queue(clock, state, wall, moment))?;
         let took = started.elapsed();
         self.counters.round(took);
         Some(Planned { plan, took, due, at })
@@ -243,7 +243,7 @@ fn may_help(state: &State, batch: &AppliedBatch) -> bool {
         .events
         .iter()
         .any(|event| matches!(event.kind, EventKind::QuotaSet | EventKind::ClusterResourcesSet));
-    batch.jumped || limit_is_set || !batch.hosts.is_empty() || batch.runners.iter().any(is_off_host)
+    batch.state_replaced || limit_is_set || !batch.hosts.is_empty() || batch.runners.iter().any(is_off_host)
 }
 
 #[cfg(test)]
@@ -256,7 +256,7 @@ mod tests {
         let host = "0000000001".parse::<HostId>().unwrap();
         let batch = AppliedBatch { hosts: vec![host], ..AppliedBatch::default() };
         assert!(may_help(&state, &batch));
-        assert!(may_help(&state, &AppliedBatch { jumped: true, ..AppliedBatch::default() }));
+        assert!(may_help(&state, &AppliedBatch { state_replaced: true, ..AppliedBatch::default() }));
         assert!(!may_help(&state, &AppliedBatch { index: 9, ..AppliedBatch::default() }));
     }
 }

@@ -36,8 +36,7 @@ pub const FORGOTTEN_HOSTS_WAIT: Moment = Duration::from_secs(15);
 
 /// The result of one check of the queue.
 #[derive(Debug)]
-// RENAME: QueuePlan
-pub struct PlanningInput {
+pub struct QueuePlan {
     pub plan: Plan,
     /// The time until a queued runner's back-off ends, or the wait for unknown hosts does.
     pub due: Option<Duration>,
@@ -51,18 +50,17 @@ fn remaining_host_wait(state: &State, moment: Moment) -> Option<Duration> {
 }
 
 /// Makes a plan, or returns `None` if no runner is queued. `moment` is the time since the term began.
-// RENAME: plan_queue
-pub fn planning_input(
+pub fn plan_queue(
     clock: &mut StateClock,
     state: &State,
     wall: Millis,
     moment: Moment,
-) -> Option<PlanningInput> {
+) -> Option<QueuePlan> {
     let at = clock.read(state.now(), wall, moment);
     let back_off = state.backing_off(at).next().map(|(until, _)| Duration::from_millis(until.since(at)));
     let host_wait = remaining_host_wait(state, moment);
     let due = back_off.into_iter().chain(host_wait).min();
-    (state.queue().len() > 0).then(|| PlanningInput {
+    (state.queue().len() > 0).then(|| QueuePlan {
         plan: plan_entries(&View::of(state).expecting_hosts(host_wait.is_some()), at, ENTRIES_MAX),
         due,
         at,
@@ -74,7 +72,7 @@ mod tests {
     use std::sync::Arc;
 
     use stratavore_model::{
-        COMMAND_VERSION, ClusterRecord, Incarnation, LeaseNumbers, NodeId, Row, SecretBytes,
+        NEWEST_CLUSTER_VERSION, ClusterRecord, Incarnation, LeaseSettings, NodeId, Row, SecretBytes,
     };
 
     use super::*;
@@ -87,10 +85,10 @@ mod tests {
                 id: "0123456789abcdef".parse().unwrap(),
                 incarnation: Incarnation { n: 1, nonce: [0; 16] },
                 created_at: Millis(1),
-                lease: LeaseNumbers::default(),
+                lease: LeaseSettings::default(),
                 ca_cert_der,
                 ca_key_der,
-                version: COMMAND_VERSION,
+                version: NEWEST_CLUSTER_VERSION,
                 next_node: NodeId(2),
                 raised_at_index,
                 maintenance: None,

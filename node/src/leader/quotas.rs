@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use stratavore_model::command::{ResetBudget, SetBudget};
 use stratavore_model::spending::{self, GLOBAL, Period, Unit};
-use stratavore_model::{Command, Millis, REVISED_SINCE, Reply, State};
+use stratavore_model::{Command, Millis, VERSION_6, Reply, State};
 use stratavore_settings::quotas::Quota;
 use tokio_util::sync::CancellationToken;
 
@@ -34,7 +34,7 @@ async fn apply_configured(term: &Term, quotas: &Quotas) -> bool {
     }
     let (set, now) = (quotas.command(), term.now());
     let (last_applied, budget) = term.raft.read(|state| {
-        let cluster = state.cluster().filter(|_| state.is_at(REVISED_SINCE));
+        let cluster = state.cluster().filter(|_| state.is_at(VERSION_6));
         let budget = quotas.amount(Quota::TokensPerDay).and_then(|tokens| budget(state, tokens, now));
         (cluster.map(|cluster| cluster.configured_quotas.clone()), budget)
     });

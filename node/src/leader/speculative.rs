@@ -14,7 +14,7 @@ use stratavore_scheduler::View;
 use tokio::sync::Semaphore;
 
 use crate::leader::placement::PlacementCounters;
-use crate::propose::{may_pass, until_committed};
+use crate::propose::{is_transient, until_committed};
 
 /// Only one speculative placement may be in flight, because a second would not know which hosts the first has
 /// chosen. The placement loop plans the launches that arrive meanwhile in batches, which suits a busy
@@ -42,7 +42,7 @@ impl SpeculativePlacer {
     pub(crate) async fn propose(&self, entry: Entry, max_wait: Duration) -> Result<Applied, ProposeError> {
         if let Some(outcome) = self.try_speculative(&entry).await {
             match outcome {
-                Err(error) if may_pass(&error) => {}
+                Err(error) if is_transient(&error) => {}
                 final_outcome => return final_outcome,
             }
         }
@@ -55,7 +55,7 @@ impl SpeculativePlacer {
         let Command::Launch(launch) = &entry.command else { return None };
         let _permit = self.permits.try_acquire().ok()?;
         // Plan with the timestamp that both entries will carry (rule P4 in docs/protocol.md).
-        let entry = &Entry { at: self.raft.stamped(entry.at), ..entry.clone() };
+        let entry = &Entry { at: self.raft.leader_time_or(entry.at), ..entry.clone() };
         let assign = self.assign(launch, entry)?;
         let pair = self.raft.propose_speculative(entry.clone(), assign).await;
         Some(pair.map(|(launched, assigned)| {
@@ -71,7 +71,7 @@ impl SpeculativePlacer {
     fn assign(&self, launch: &Launch, entry: &Entry) -> Option<Entry> {
         let leadership = *self.raft.leadership().borrow();
         let placements =
-            leadership.me.then(|| self.raft.read(|state| placements(state, launch, entry.at)))?;
+            leadership.is_leader.then(|| self.raft.read(|state| placements(state, launch, entry.at)))?;
         if placements.is_empty() {
             return None;
         }

@@ -35,15 +35,15 @@ impl Timers {
         // without bound.
         tokio::select! {
             () = stop.cancelled() => return,
-            () = self.notes.look(&self.history, &self.term, false) => {}
+            () = self.notes.propose_if_due(&self.history, &self.term, false) => {}
         }
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = tokio::time::sleep(Trimming::LOOK) => {}
+                () = tokio::time::sleep(Trimming::CHECK_INTERVAL) => {}
             }
             let due = self.due();
-            self.notes.look(&self.history, &self.term, due).await;
+            self.notes.propose_if_due(&self.history, &self.term, due).await;
             if due {
                 self.trim().await;
             }
@@ -62,7 +62,7 @@ impl Timers {
             let events = self.history.retention(&self.term.raft);
             let trim = Trim { elapsed_ms: self.trimming.elapsed_ms(now), events };
             match self.term.propose(Command::Trim(trim)).await {
-                Ok(applied) => self.trimming.done(now, applied.index),
+                Ok(applied) => self.trimming.record_trim(now, applied.index),
                 Err(error) => return tracing::info!(%error, "trim was not committed"),
             }
         }

@@ -24,8 +24,7 @@ pub struct Trimming {
 
 impl Trimming {
     /// How often the limits are checked.
-    // RENAME: CHECK_INTERVAL
-    pub const LOOK: Duration = Duration::from_secs(2);
+    pub const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
     /// Whether a trim is due, given `state` at the Raft index `applied`. One trim deletes a bounded number of
     /// rows, so this stays true until every table is within its limit. In an idle cluster it then stays
@@ -48,8 +47,7 @@ impl Trimming {
     }
 
     /// Records that the trim decided at `now` was committed at `index`.
-    // RENAME: record_trim
-    pub const fn done(&mut self, now: Moment, index: u64) {
+    pub const fn record_trim(&mut self, now: Moment, index: u64) {
         self.last = Some((now, index));
     }
 }
@@ -64,7 +62,7 @@ mod tests {
         let mut trimming = Trimming::default();
         assert!(trimming.is_due(hour, 7, &state));
         assert_eq!(trimming.elapsed_ms(hour), 0);
-        trimming.done(hour, 8);
+        trimming.record_trim(hour, 8);
         assert!(!trimming.is_due(90 * hour, 8, &state), "no entry since the last trim");
         assert!(!trimming.is_due(hour, 8 + ENTRIES_PER_TRIM - 1, &state));
         assert!(trimming.is_due(hour, 8 + ENTRIES_PER_TRIM, &state));

@@ -70,7 +70,7 @@ impl Issuer {
             let known = query::admission(state, &spki, &actor) == query::Admission::Admitted;
             state.cluster().filter(|_| known).cloned()
         });
-        cluster.map(|cluster| of_node(&cluster, node, key, names, self.now_s())).transpose()
+        cluster.map(|cluster| node_credentials(&cluster, node, key, names, self.now_s())).transpose()
     }
 
     /// Issues the first certificate of a node, host or user that is joining. The current CA signs it, because
@@ -92,8 +92,7 @@ impl Issuer {
     ///
     /// # Errors
     /// As [`Issuer::issue`].
-    // RENAME: reissue
-    pub(crate) fn issue_again(&self, actor: &Actor, key: &PublicKey) -> Result<Issued, IssueError> {
+    pub(crate) fn reissue(&self, actor: &Actor, key: &PublicKey) -> Result<Issued, IssueError> {
         self.certify(actor, key, &[], ClusterRecord::first_ca)
     }
 
@@ -117,7 +116,7 @@ impl Issuer {
     }
 
     fn now_s(&self) -> u64 {
-        self.raft.stamped(id::now()).0 / 1000
+        self.raft.leader_time_or(id::now()).0 / 1000
     }
 
     /// Registers the key in an agent's certificate request, if it is not `current_key`, and then issues a
@@ -131,7 +130,7 @@ impl Issuer {
             self.raft.propose(entry).await?.reply.into_result().map(drop::<Reply>)?;
         }
         self.raft.linearize().await.map_err(|_| IssueError::Stale)?;
-        self.issue_again(&actor, &key)
+        self.reissue(&actor, &key)
     }
 
     /// Answers an agent's request for a new certificate.
@@ -162,8 +161,7 @@ impl Issuer {
 ///
 /// # Errors
 /// A CA does not work, which is a bug.
-// RENAME: node_credentials
-pub(crate) fn of_node(
+pub(crate) fn node_credentials(
     cluster: &ClusterRecord,
     node: NodeId,
     key: &KeyPair,

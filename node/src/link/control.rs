@@ -13,11 +13,11 @@ use stratavore_proto::v1::{self, AgentMessage, NodeMessage, agent_message, node_
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use crate::health::counted::Counted;
+use crate::health::counted::EventMetrics;
 use crate::hosts::dispatch::{Connected, DispatchHandle};
-use crate::identity::admission::{ConnectionPlace, Peer};
+use crate::identity::admission::{ConnectionGuard, Peer};
 use crate::link::certificate::Issuer;
-use crate::link::hub::{Cut, Frame, Hub, LinkHandle};
+use crate::link::hub::{CloseReason, Frame, Hub, LinkHandle};
 use crate::link::ingest::IngestHandle;
 use crate::link::{CLOSE_TIMEOUT, close};
 use crate::peer::renewals::RenewalHandle;
@@ -30,16 +30,14 @@ const WRITE_BATCH: usize = 64;
 
 /// An agent whose hello has been committed. `host_epoch` identifies the period for which the cluster has
 /// admitted the host.
-// RENAME: AcceptedAgent
-pub(crate) struct Greeted {
+pub(crate) struct AcceptedAgent {
     pub(crate) host: HostId,
     pub(crate) peer: Peer,
     pub(crate) connection: u64,
     pub(crate) host_epoch: Epoch,
     /// The runner starts (runner and epoch) that the hello listed. The agent needs no new start request for
     /// them.
-    // RENAME: known_starts
-    pub(crate) known: BTreeSet<(RunnerId, Epoch)>,
+    pub(crate) known_starts: BTreeSet<(RunnerId, Epoch)>,
     pub(crate) acknowledged: Vec<ObservedKey>,
 }
 
@@ -48,7 +46,7 @@ pub(crate) struct Upstream {
     pub(crate) ingest: IngestHandle,
     pub(crate) renewals: RenewalHandle,
     pub(crate) issuer: Issuer,
-    pub(crate) counted: Counted,
+    pub(crate) counted: EventMetrics,
 }
 
 /// An established connection to an agent, ready to be served.
@@ -56,9 +54,8 @@ pub(crate) struct AgentLink {
     pub(crate) quic: quinn::Connection,
     pub(crate) send: quinn::SendStream,
     pub(crate) reader: FrameReader<quinn::RecvStream>,
-    pub(crate) greeted: Greeted,
-    // RENAME: registration
-    pub(crate) place: ConnectionPlace,
+    pub(crate) greeted: AcceptedAgent,
+    pub(crate) registration: ConnectionGuard,
     pub(crate) hub: Hub,
 }
 
@@ -72,7 +69,7 @@ struct Agent {
 /// Why a link ended.
 enum LinkEnd {
     /// This node closed the link.
-    Cut(Cut),
+    Cut(CloseReason),
     /// The agent closed, or the connection broke.
     Gone(String),
     /// The agent violated the protocol.
@@ -82,9 +79,9 @@ enum LinkEnd {
 impl AgentLink {
     /// Serves the agent until either side ends it.
     pub(crate) async fn run(self, dispatch: &DispatchHandle, upstream: Upstream, stop: &CancellationToken) {
-        let Self { quic, send, mut reader, greeted, place, hub } = self;
+        let Self { quic, send, mut reader, greeted, registration: place, hub } = self;
         let (handle, queue) = hub.link(greeted.host, greeted.connection, quic.clone());
-        if !hub.enter(&handle) {
+        if !hub.register(&handle) {
             quic.close(close::REPLACED.into(), b"a newer connection of this host is open");
             return;
         }
@@ -93,7 +90,7 @@ impl AgentLink {
         let connected = Connected {
             link: handle.clone(),
             host_epoch: greeted.host_epoch,
-            known: greeted.known,
+            known_starts: greeted.known_starts,
             acknowledged: greeted.acknowledged,
         };
         dispatch.connected(connected).await;
@@ -103,12 +100,12 @@ impl AgentLink {
         let end = tokio::select! {
             end = read_loop(&mut reader, &handle, &agent, &upstream) => end,
             end = writer.run() => end,
-            cut = handle.was_cut() => LinkEnd::Cut(cut),
-            () = place.token().cancelled() => LinkEnd::Cut(Cut::Removed),
-            () = stop.cancelled() => LinkEnd::Cut(Cut::Stopping),
+            cut = handle.close_requested() => LinkEnd::Cut(cut),
+            () = place.token().cancelled() => LinkEnd::Cut(CloseReason::Removed),
+            () = stop.cancelled() => LinkEnd::Cut(CloseReason::Stopping),
         };
         // Remove the link from the hub first, so that other tasks stop queueing frames for it.
-        hub.leave(&handle);
+        hub.unregister(&handle);
         dispatch.disconnected(&handle).await;
         Box::pin(close_connection(&quic, &mut writer, end, host)).await;
     }
@@ -163,7 +160,7 @@ impl Writer {
         let mut batch = Vec::new();
         loop {
             if self.queue.recv_many(&mut batch, WRITE_BATCH).await == 0 {
-                return LinkEnd::Cut(Cut::Stopping);
+                return LinkEnd::Cut(CloseReason::Stopping);
             }
             if let Err(end) = self.encode(&mut batch) {
                 return end;
@@ -228,22 +225,22 @@ async fn close_connection(quic: &quinn::Connection, writer: &mut Writer, end: Li
 }
 
 /// The QUIC close code and the final message for each reason to close a link.
-fn close_notice(cut: Cut) -> (u32, Option<node_message::Message>) {
+fn close_notice(cut: CloseReason) -> (u32, Option<node_message::Message>) {
     let go_away = |code: &str, reason: &str| {
         let (reason, code) = (reason.to_owned(), code.to_owned());
         Some(node_message::Message::GoAway(v1::GoAway { reason, code }))
     };
     match cut {
-        Cut::Removed => {
+        CloseReason::Removed => {
             let reason = "the host was removed from the cluster".to_owned();
             (close::REMOVED, Some(node_message::Message::Removed(v1::Removed { reason })))
         }
-        Cut::Replaced => (close::REPLACED, go_away("replaced", "a newer connection of this host is open")),
-        Cut::Stopping => (close::STOPPING, go_away("stopping", "the node stops")),
-        Cut::Quarantined => (close::STOPPING, go_away("stopping", "the node rebuilds its state")),
-        Cut::Unreported => {
+        CloseReason::Replaced => (close::REPLACED, go_away("replaced", "a newer connection of this host is open")),
+        CloseReason::Stopping => (close::STOPPING, go_away("stopping", "the node stops")),
+        CloseReason::Quarantined => (close::STOPPING, go_away("stopping", "the node rebuilds its state")),
+        Cut::ReportFailed => {
             (close::ENDED, go_away("unreported", "a report could not be committed, connect again"))
         }
-        Cut::TooSlow => (close::TOO_SLOW, None),
+        CloseReason::TooSlow => (close::TOO_SLOW, None),
     }
 }

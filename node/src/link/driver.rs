@@ -18,8 +18,7 @@ use tokio::sync::oneshot;
 type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// The runtime of one endpoint.
-// RENAME: DriverThreadRuntime
-pub(super) struct OwnThread {
+pub(super) struct DriverThreadRuntime {
     /// The thread's own reactor, where the socket is registered.
     reactor: Handle,
     /// Passes the endpoint's driver to the thread. All later tasks, which serve connections, run on the
@@ -27,13 +26,13 @@ pub(super) struct OwnThread {
     driver: Mutex<Option<oneshot::Sender<Task>>>,
 }
 
-impl fmt::Debug for OwnThread {
+impl fmt::Debug for DriverThreadRuntime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("OwnThread").finish_non_exhaustive()
     }
 }
 
-impl OwnThread {
+impl DriverThreadRuntime {
     /// Starts the thread; it ends with the endpoint.
     ///
     /// # Errors
@@ -51,7 +50,7 @@ impl OwnThread {
     }
 }
 
-impl Runtime for OwnThread {
+impl Runtime for DriverThreadRuntime {
     fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {
         TokioRuntime.new_timer(at)
     }
@@ -88,7 +87,7 @@ mod tests {
     async fn the_socket_is_served_while_every_worker_is_busy() {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         let at = socket.local_addr().unwrap();
-        let runtime = Arc::new(OwnThread::new().unwrap());
+        let runtime = Arc::new(DriverThreadRuntime::new().unwrap());
         let endpoint = Endpoint::new(reset::endpoint_config(b"secret"), None, socket, runtime).unwrap();
         // A packet of an unknown connection is answered with a reset. This runtime has one thread, which is blocked here until the
         // answer has come.

@@ -12,7 +12,7 @@ use quinn::{Endpoint, Incoming, MtuDiscoveryConfig, ServerConfig, TransportConfi
 use stratavore_proto::window;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
-use crate::link::driver::OwnThread;
+use crate::link::driver::DriverThreadRuntime;
 use crate::link::handshake::Handshaker;
 use crate::link::reset;
 use crate::listen::bounds::HANDSHAKE_TIMEOUT;
@@ -52,14 +52,13 @@ const IDLE_TIMEOUT_MS: u32 = 45_000;
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The endpoint that accepts agents' connections.
-// RENAME: AgentEndpoint
-pub(crate) struct Link {
+pub(crate) struct AgentEndpoint {
     endpoint: Endpoint,
     handshaker: Arc<Handshaker>,
     tasks: Tasks,
 }
 
-impl Link {
+impl AgentEndpoint {
     /// Creates the endpoint on a bound socket. The key for stateless resets is derived from `secret`; see
     /// [`reset::endpoint_config`].
     ///
@@ -75,7 +74,7 @@ impl Link {
         let config = server_config(tls.borrow().clone())?;
         let open =
             |runtime| Endpoint::new(reset::endpoint_config(secret), Some(config), socket, Arc::new(runtime));
-        let endpoint = OwnThread::new()
+        let endpoint = DriverThreadRuntime::new()
             .and_then(open)
             .map_err(|error| Failure::generic("cannot open the QUIC endpoint", &error))?;
         Ok(Self { endpoint, handshaker: Arc::new(handshaker), tasks })
@@ -138,14 +137,13 @@ impl Link {
             let connected = connect(incoming, address, permit).await;
             drop(waiting);
             if let Some(quic) = connected {
-                handshaker.greet(quic).await;
+                handshaker.serve_connection(quic).await;
             }
         });
     }
 
     /// Returns a handle with which shutdown can wait until the close frames are sent.
-    // RENAME: close_waiter
-    pub(crate) fn farewell(&self) -> CloseWaiter {
+    pub(crate) fn close_waiter(&self) -> CloseWaiter {
         CloseWaiter { endpoint: self.endpoint.clone() }
     }
 }

@@ -12,13 +12,13 @@ use stratavore_proto::{AGENT_PROTOCOL_MAX, AGENT_PROTOCOL_MIN};
 use stratavore_raft::{Handle, ProposeError};
 
 use crate::convert::id;
-use crate::health::counted::Counted;
+use crate::health::counted::EventMetrics;
 use crate::health::quarantine::Quarantine;
 use crate::hosts::dispatch::DispatchHandle;
 use crate::identity::admission::{Connections, Peer};
 use crate::link::certificate::Issuer;
-use crate::link::control::{AgentLink, Greeted, Upstream};
-use crate::link::hello::{Refusal, check_cluster, hello_entry, known, outcome};
+use crate::link::control::{AgentLink, AcceptedAgent, Upstream};
+use crate::link::hello::{Refusal, check_cluster, hello_entry, known_starts, outcome};
 use crate::link::hub::Hub;
 use crate::link::ingest::IngestHandle;
 use crate::link::{HELLO_TIMEOUT, LINKS_MAX, close};
@@ -39,7 +39,7 @@ pub(crate) struct Handshaker {
     pub(crate) ingest: IngestHandle,
     pub(crate) renewals: RenewalHandle,
     pub(crate) issuer: Issuer,
-    pub(crate) counted: Counted,
+    pub(crate) counted: EventMetrics,
     pub(crate) sessions: crate::sessions::Sessions,
     pub(crate) tasks: Tasks,
     pub(crate) quarantine: Quarantine,
@@ -47,14 +47,13 @@ pub(crate) struct Handshaker {
 
 impl Handshaker {
     /// Performs the handshake and, if it succeeds, serves the agent until the connection ends.
-    // RENAME: serve_connection
-    pub(crate) async fn greet(&self, quic: quinn::Connection) {
+    pub(crate) async fn serve_connection(&self, quic: quinn::Connection) {
         let address = quic.remote_address();
         let Some(peer) = peer_of(&quic) else {
             quic.close(close::REFUSED.into(), b"no identity");
             return;
         };
-        let Some(place) = self.connections.enter(Some(&peer)) else {
+        let Some(place) = self.connections.register(Some(&peer)) else {
             quic.close(close::REMOVED.into(), b"not admitted");
             return;
         };
@@ -80,7 +79,7 @@ impl Handshaker {
                     TaskKind::Sessions,
                     self.sessions.clone().serve(greeted.host, quic.clone()),
                 );
-                let link = AgentLink { quic, send, reader, greeted, place, hub: self.hub.clone() };
+                let link = AgentLink { quic, send, reader, greeted, registration: place, hub: self.hub.clone() };
                 link.run(&self.dispatch, upstream, self.tasks.token()).await;
             }
             Err(refusal) => {
@@ -95,36 +94,36 @@ impl Handshaker {
         peer: &Peer,
         quic: &quinn::Connection,
         reader: &mut FrameReader<quinn::RecvStream>,
-    ) -> Result<Greeted, Refusal> {
+    ) -> Result<AcceptedAgent, Refusal> {
         let Actor::Host(host) = peer.actor else {
-            return Err(Refusal::said_as("identity", format!("{} is not a host", peer.actor)));
+            return Err(Refusal::with_code("identity", format!("{} is not a host", peer.actor)));
         };
         let hello = read_hello(reader).await?;
         self.check(host, &hello)?;
-        let known = known(&hello);
+        let known = known_starts(&hello);
         let connection = hello.connection;
         tracing::debug!(%host, connection, address = %quic.remote_address(), "hello");
         let (host_epoch, acknowledged) = self.commit_hello(host, hello).await?;
-        Ok(Greeted { host, peer: peer.clone(), connection, host_epoch, known, acknowledged })
+        Ok(AcceptedAgent { host, peer: peer.clone(), connection, host_epoch, known_starts: known, acknowledged })
     }
 
     /// Makes the checks that need no Raft proposal.
     fn check(&self, host: HostId, hello: &v1::Hello) -> Result<(), Refusal> {
         if hello.host_id != host.as_str() {
-            return Err(Refusal::said_as("identity", "the hello names another host than the certificate"));
+            return Err(Refusal::with_code("identity", "the hello names another host than the certificate"));
         }
         if hello.protocol_min > AGENT_PROTOCOL_MAX || hello.protocol_max < AGENT_PROTOCOL_MIN {
-            return Err(Refusal::said_as("protocol", protocol_message(hello)));
+            return Err(Refusal::with_code("protocol", protocol_message(hello)));
         }
         if hello.boot_id.is_empty()
             || hello.boot_id.len() > TEXT_BYTES_MAX
             || hello.version.len() > TEXT_BYTES_MAX
         {
-            return Err(Refusal::said_as("protocol", "boot id or version is missing or too long"));
+            return Err(Refusal::with_code("protocol", "boot id or version is missing or too long"));
         }
-        self.quarantine.check().map_err(|why| Refusal::said_as("unavailable", why))?;
+        self.quarantine.check().map_err(|why| Refusal::with_code("unavailable", why))?;
         if self.hub.len() >= LINKS_MAX {
-            return Err(Refusal::said_as("busy", format!("this node serves {LINKS_MAX} agents already")));
+            return Err(Refusal::with_code("busy", format!("this node serves {LINKS_MAX} agents already")));
         }
         self.raft.read(|state| check_cluster(state, hello))
     }
@@ -166,9 +165,9 @@ async fn read_hello(reader: &mut FrameReader<quinn::RecvStream>) -> Result<v1::H
     let first = tokio::time::timeout(HELLO_TIMEOUT, reader.next::<v1::AgentMessage>()).await;
     match first {
         Ok(Ok(Some(v1::AgentMessage { message: Some(agent_message::Message::Hello(hello)) }))) => Ok(hello),
-        Ok(Ok(_)) => Err(Refusal::said_as("protocol", "the first frame must be a hello")),
+        Ok(Ok(_)) => Err(Refusal::with_code("protocol", "the first frame must be a hello")),
         Ok(Err(error)) => {
-            Err(Refusal::said_as("protocol", format!("the first frame cannot be read: {error}")))
+            Err(Refusal::with_code("protocol", format!("the first frame cannot be read: {error}")))
         }
         Err(_) => Err(Refusal::Silent("no hello in time".to_owned())),
     }
@@ -184,19 +183,19 @@ fn protocol_message(hello: &v1::Hello) -> String {
 fn not_committed(error: &ProposeError) -> Refusal {
     match error {
         ProposeError::TooLarge { .. } => {
-            Refusal::said_as("protocol", "the hello lists more than one entry can hold")
+            Refusal::with_code("protocol", "the hello lists more than one entry can hold")
         }
         ProposeError::NotLeader { .. }
         | ProposeError::Unknown(_)
         | ProposeError::Stopped(_)
-        | ProposeError::Refused(_) => Refusal::said_as("unavailable", error.to_string()),
+        | ProposeError::Refused(_) => Refusal::with_code("unavailable", error.to_string()),
     }
 }
 
 /// Sends the refusal to the agent and closes the connection.
 async fn send_refusal(send: &mut quinn::SendStream, quic: &quinn::Connection, refusal: Refusal) {
     let code = if matches!(refusal, Refusal::Removed) { close::REMOVED } else { close::REFUSED };
-    let message = match refusal.said() {
+    let message = match refusal.into_message() {
         Ok(message) => message,
         Err(reason) => {
             quic.close(close::REFUSED.into(), reason.as_bytes());
@@ -227,7 +226,7 @@ mod tests {
 
     #[test]
     fn a_connected_agent_has_a_small_task() {
-        let bytes = size_of_future(Handshaker::greet);
+        let bytes = size_of_future(Handshaker::serve_connection);
         assert!(bytes <= TASK_BYTES_MAX, "{bytes} bytes: box what is rare");
     }
 }

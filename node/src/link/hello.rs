@@ -14,15 +14,14 @@ use stratavore_model::{
 use stratavore_proto::v1::{self, node_message};
 
 use crate::convert::{agent, id};
-use crate::leader::judge::fenced;
+use crate::leader::judge::fenced_refusal;
 
 /// Why an agent's connection is refused.
 #[derive(Debug, thiserror::Error)]
 pub enum Refusal {
     /// Sent to the agent as `Refused{code, message}`.
     #[error("{code}: {message}")]
-    // RENAME: Coded
-    Said { code: &'static str, message: String },
+    Coded { code: &'static str, message: String },
     /// Runners that a fence declared dead still run on the host. The agent must kill the listed ones first
     /// (rule P3 in docs/protocol.md).
     #[error("fenced: {0}")]
@@ -36,17 +35,15 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    // RENAME: with_code
-    pub(crate) fn said_as(code: &'static str, message: impl Into<String>) -> Self {
-        Self::Said { code, message: message.into() }
+    pub(crate) fn with_code(code: &'static str, message: impl Into<String>) -> Self {
+        Self::Coded { code, message: message.into() }
     }
 
     /// Converts the refusal to the message for the agent.
     ///
     /// # Errors
     /// The reason to log, if the agent gets no message.
-    // RENAME: into_message
-    pub fn said(self) -> Result<node_message::Message, String> {
+    pub fn into_message(self) -> Result<node_message::Message, String> {
         Ok(match self {
             Self::Silent(reason) => return Err(reason),
             Self::Removed => {
@@ -56,7 +53,7 @@ impl Refusal {
             Self::Fenced(message, covered) => {
                 node_message::Message::Refused(v1::Refused { code: "fenced".to_owned(), message, covered })
             }
-            Self::Said { code, message } => node_message::Message::Refused(v1::Refused {
+            Self::Coded { code, message } => node_message::Message::Refused(v1::Refused {
                 code: code.to_owned(),
                 message,
                 covered: Vec::new(),
@@ -72,11 +69,11 @@ impl Refusal {
 pub fn check_cluster(state: &State, hello: &v1::Hello) -> Result<(), Refusal> {
     let incarnation = state.incarnation();
     if state.cluster().is_none_or(|cluster| cluster.id.as_str() != hello.cluster_id) {
-        return Err(Refusal::said_as("foreign_cluster", "the agent belongs to another cluster"));
+        return Err(Refusal::with_code("foreign_cluster", "the agent belongs to another cluster"));
     }
     // An agent that has seen a newer incarnation must not obey an older one (rule P1).
     if hello.seen.is_some_and(|seen| seen.incarnation > incarnation) {
-        return Err(Refusal::said_as(
+        return Err(Refusal::with_code(
             "older_incarnation",
             format!("this cluster is at incarnation {incarnation}, the agent has seen a newer one"),
         ));
@@ -84,7 +81,7 @@ pub fn check_cluster(state: &State, hello: &v1::Hello) -> Result<(), Refusal> {
     // After a restore, a host stays with the nodes of the older incarnation while they still serve it.
     // Accepting its hello would make this cluster take the host's list of runners as final (rule P30).
     if hello.follows != 0 && hello.follows < incarnation {
-        return Err(Refusal::said_as(
+        return Err(Refusal::with_code(
             "later_incarnation",
             format!("this cluster is at incarnation {incarnation}, the host still follows {}", hello.follows),
         ));
@@ -94,8 +91,7 @@ pub fn check_cluster(state: &State, hello: &v1::Hello) -> Result<(), Refusal> {
 
 /// The runner starts (runner and epoch) that the agent has already carried out, according to its hello.
 #[must_use]
-// RENAME: known_starts
-pub fn known(hello: &v1::Hello) -> BTreeSet<(RunnerId, Epoch)> {
+pub fn known_starts(hello: &v1::Hello) -> BTreeSet<(RunnerId, Epoch)> {
     let key =
         |observed: &v1::Observation| Some((observed.runner.parse().ok()?, id::epoch_of(observed.epoch?)));
     // Revision 0 means that the runner has no process yet: the agent was killed before it could carry out the
@@ -120,7 +116,7 @@ pub fn outcome(state: &State, host: HostId, reply: Reply) -> Result<(Epoch, Vec<
     match reply {
         Reply::Connected { host_epoch, acknowledged } => Ok((host_epoch, acknowledged)),
         Reply::Rejected(rejected) if rejected.code == Code::CoveredAlive => {
-            Err(Refusal::Fenced(rejected.message, fenced(state, host).covered))
+            Err(Refusal::Fenced(rejected.message, fenced_refusal(state, host).covered))
         }
         Reply::Rejected(rejected) => Err(refused(rejected)),
         other => Err(Refusal::Silent(format!("unexpected reply {other:?}"))),
@@ -130,6 +126,6 @@ pub fn outcome(state: &State, host: HostId, reply: Reply) -> Result<(Epoch, Vec<
 fn refused(rejected: Rejected) -> Refusal {
     match rejected.code {
         Code::HostRemoved | Code::IdentityRemoved => Refusal::Removed,
-        code => Refusal::said_as(code.as_str(), rejected.message),
+        code => Refusal::with_code(code.as_str(), rejected.message),
     }
 }

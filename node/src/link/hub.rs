@@ -16,8 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 /// Why this node closes a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-// RENAME: CloseReason
-pub(crate) enum Cut {
+pub(crate) enum CloseReason {
     /// The host is no longer registered.
     Removed,
     /// A newer connection of the same host arrived.
@@ -31,8 +30,7 @@ pub(crate) enum Cut {
     Quarantined,
     /// A report from the agent could not be committed. The agent reports all its runners again when it
     /// reconnects.
-    // RENAME: ReportFailed
-    Unreported,
+    ReportFailed,
 }
 
 /// A frame that waits to be written. Boxed: a queue preallocates dozens of them, thousands of agents have one queue each, and most
@@ -52,7 +50,7 @@ struct Inner {
     serial: u64,
     quic: quinn::Connection,
     outgoing: mpsc::Sender<Frame>,
-    cut: OnceLock<Cut>,
+    cut: OnceLock<CloseReason>,
     ended: CancellationToken,
     /// The host's latest load report. It is only displayed, and never replicated.
     load: Mutex<Load>,
@@ -90,7 +88,7 @@ impl LinkHandle {
         let message = Box::new(NodeMessage { message: Some(message) });
         if let Err(mpsc::error::TrySendError::Full(_)) = self.inner.outgoing.try_send(message) {
             tracing::warn!(host = %self.inner.host, "agent does not read, its connection is cut");
-            self.cut(Cut::TooSlow);
+            self.close(CloseReason::TooSlow);
         }
     }
 
@@ -104,17 +102,15 @@ impl LinkHandle {
     }
 
     /// Asks the link's task to close the connection. Only the first reason is kept.
-    // RENAME: close
-    pub(crate) fn cut(&self, why: Cut) {
+    pub(crate) fn close(&self, why: CloseReason) {
         self.inner.cut.get_or_init(|| why);
         self.inner.ended.cancel();
     }
 
     /// Waits until closing the link is requested, and returns the reason.
-    // RENAME: close_requested
-    pub(crate) async fn was_cut(&self) -> Cut {
+    pub(crate) async fn close_requested(&self) -> CloseReason {
         self.inner.ended.cancelled().await;
-        self.inner.cut.get().copied().unwrap_or(Cut::Stopping)
+        self.inner.cut.get().copied().unwrap_or(CloseReason::Stopping)
     }
 }
 
@@ -133,7 +129,7 @@ impl Hub {
         connection: u64,
         quic: quinn::Connection,
     ) -> (LinkHandle, mpsc::Receiver<Frame>) {
-        let (outgoing, queue) = mpsc::channel(super::DOWN_QUEUE);
+        let (outgoing, queue) = mpsc::channel(super::SEND_QUEUE_CAPACITY);
         let serial = self.serials.fetch_add(1, Ordering::Relaxed);
         let inner = Inner {
             host,
@@ -150,22 +146,20 @@ impl Hub {
 
     /// Registers the link and closes the host's previous one. Returns false, and changes nothing, if the host
     /// already has a newer connection here.
-    // RENAME: register
-    pub(crate) fn enter(&self, link: &LinkHandle) -> bool {
+    pub(crate) fn register(&self, link: &LinkHandle) -> bool {
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(existing) = links.get(&link.host()) {
             if existing.connection() > link.connection() {
                 return false;
             }
-            existing.cut(Cut::Replaced);
+            existing.close(CloseReason::Replaced);
         }
         links.insert(link.host(), link.clone());
         true
     }
 
     /// Unregisters the link, unless a newer link of the host has replaced it.
-    // RENAME: unregister
-    pub(crate) fn leave(&self, link: &LinkHandle) {
+    pub(crate) fn unregister(&self, link: &LinkHandle) {
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
         if links.get(&link.host()).is_some_and(|existing| existing.serial() == link.serial()) {
             links.remove(&link.host());

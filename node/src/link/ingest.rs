@@ -17,8 +17,8 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use crate::convert::{agent, id};
-use crate::link::hub::{Cut, LinkHandle};
-use crate::propose::{may_pass, until_committed};
+use crate::link::hub::{CloseReason, LinkHandle};
+use crate::propose::{is_transient, until_committed};
 
 /// The most reports that wait for a proposal. When the queue is full, the node stops reading from the agents
 /// that send more.
@@ -161,7 +161,7 @@ impl Ingest {
         let mut has_warned = false;
         loop {
             match until_committed(&self.raft, proposal.clone(), ELECTION_TIMEOUT).await {
-                Err(error) if may_pass(&error) => {
+                Err(error) if is_transient(&error) => {
                     if !std::mem::replace(&mut has_warned, true) {
                         tracing::warn!(%error, "reports of agents wait until the cluster has a quorum again");
                     }
@@ -206,7 +206,7 @@ fn acknowledge(link: &LinkHandle, reply: &Reply) {
         Some(message) => link.send(message),
         None => {
             tracing::info!(host = %link.host(), ?reply, "report refused, the agent has to connect again");
-            link.cut(Cut::Unreported);
+            link.close(Cut::ReportFailed);
         }
     }
 }
@@ -215,7 +215,7 @@ fn acknowledge(link: &LinkHandle, reply: &Reply) {
 /// runners when it reconnects, so nothing is lost.
 fn close_failed_links(links: &[LinkHandle], why: &str) {
     tracing::warn!(%why, links = links.len(), "reports were not committed");
-    links.iter().for_each(|link| link.cut(Cut::Unreported));
+    links.iter().for_each(|link| link.close(Cut::ReportFailed));
 }
 
 #[cfg(test)]

@@ -25,8 +25,7 @@ use std::time::Duration;
 
 /// The most frames that may be queued for one agent. A full queue means that the agent has not read for
 /// seconds. Its link is then closed, and it is sent all its runners again when it reconnects.
-// RENAME: SEND_QUEUE_CAPACITY
-pub(crate) const DOWN_QUEUE: usize = 1024;
+pub(crate) const SEND_QUEUE_CAPACITY: usize = 1024;
 
 /// How long a new connection may take to send its first message, the `Hello`.
 pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(10);

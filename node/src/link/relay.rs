@@ -32,8 +32,7 @@ pub(crate) enum RelayError {
     TimedOut,
     /// The agent sent an unexpected reply.
     #[error("the host answered with a frame that does not belong here")]
-    // RENAME: UnexpectedReply
-    Confused,
+    UnexpectedReply,
 }
 
 impl From<FrameError> for RelayError {
@@ -72,7 +71,7 @@ impl Replies {
                 Err(RelayError::Refused { code: error.code, message: error.message })
             }
             Some(HostStreamReply { reply: Some(reply) }) => Ok(Some(reply)),
-            Some(HostStreamReply { reply: None }) => Err(RelayError::Confused),
+            Some(HostStreamReply { reply: None }) => Err(RelayError::UnexpectedReply),
         }
     }
 
@@ -80,8 +79,7 @@ impl Replies {
     ///
     /// # Errors
     /// As [`Replies::next`], or no reply in time.
-    // RENAME: single_reply
-    pub(crate) async fn one(mut self) -> Result<host_stream_reply::Reply, RelayError> {
+    pub(crate) async fn single_reply(mut self) -> Result<host_stream_reply::Reply, RelayError> {
         match tokio::time::timeout(OPEN_TIMEOUT, self.next()).await {
             Ok(Ok(Some(reply))) => Ok(reply),
             Ok(Ok(None)) => Err(RelayError::Broken("the stream ended without an answer".to_owned())),

@@ -15,7 +15,7 @@ use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use crate::identity::admission::{Connections, Peer};
-use crate::listen::bounds::{HANDSHAKE_TIMEOUT, HANDSHAKES, JoinGate};
+use crate::listen::bounds::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, JoinRateLimiter};
 use crate::listen::preauth::{PreauthLimiter, PreauthSlot};
 use crate::listen::stream::{Accepted, ConnectionInfo, Unauthenticated};
 use crate::server::tasks::{TaskKind, Tasks};
@@ -37,7 +37,7 @@ pub(crate) enum AdmissionPolicy {
     /// offers no gRPC.
     CertifiedOrWeb(Web),
     /// Any peer, for the join port. `gate` limits the rate of connections, and `lifetime` their duration.
-    Unauthenticated { lifetime: Duration, gate: Arc<Mutex<JoinGate>> },
+    Unauthenticated { lifetime: Duration, gate: Arc<Mutex<JoinRateLimiter>> },
 }
 
 /// One TLS port.
@@ -70,7 +70,7 @@ impl Acceptor {
             tls,
             admission_policy,
             connections,
-            preauth: PreauthLimiter::new(HANDSHAKES),
+            preauth: PreauthLimiter::new(HANDSHAKES_MAX),
             tasks,
         }
     }
@@ -163,7 +163,7 @@ impl Handshake {
     /// delays eviction.
     async fn handshake_tls(&self, tcp: TcpStream, slot: &PreauthSlot) -> io::Result<TlsStream<TcpStream>> {
         let hello = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), tcp).await?;
-        slot.heard();
+        slot.record_activity();
         hello.into_stream(self.tls.clone()).await
     }
 
@@ -178,19 +178,19 @@ impl Handshake {
             }
             AdmissionPolicy::Certified | AdmissionPolicy::CertifiedOrWeb(_) => {
                 let peer = Peer::of_chain(chain?)?;
-                slot.proved();
+                slot.mark_authenticated();
                 (Some(peer), None)
             }
             AdmissionPolicy::Unauthenticated { lifetime, gate } => {
                 // The rate limit applies after the handshake, so that bare TCP connections do not use it up.
                 let mut gate = gate.lock().unwrap_or_else(PoisonError::into_inner);
-                if !gate.pass(self.address.ip(), Instant::now()) {
+                if !gate.allow(self.address.ip(), Instant::now()) {
                     return None;
                 }
                 (None, Some(Unauthenticated::new(*lifetime, slot)))
             }
         };
-        let slot = self.connections.enter(peer.as_ref())?;
+        let slot = self.connections.register(peer.as_ref())?;
         let info = ConnectionInfo { peer, address: self.address };
         Some(Accepted::new(stream, info, slot, unauthenticated))
     }

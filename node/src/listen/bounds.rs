@@ -11,8 +11,7 @@ pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most handshakes in progress on one port. The limit applies twice: to networks from which a peer has
 /// recently authenticated, and to all others. A handshake takes 12 to 40 KiB, so together they take at most
 /// 80 MiB.
-// RENAME: HANDSHAKES_MAX
-pub(crate) const HANDSHAKES: usize = 1024;
+pub(crate) const HANDSHAKES_MAX: usize = 1024;
 
 /// Joins per second over all addresses: a farm of a thousand hosts joins in twenty seconds.
 const JOINS_PER_SECOND: f64 = 50.0;
@@ -61,15 +60,14 @@ impl Bucket {
 
 /// Rate limit for unauthenticated use of the join port.
 #[derive(Debug)]
-// RENAME: JoinRateLimiter
-pub(crate) struct JoinGate {
+pub(crate) struct JoinRateLimiter {
     all: Bucket,
     by_network: BTreeMap<IpAddr, Bucket>,
     /// When idle networks were last swept.
     last_sweep: Instant,
 }
 
-impl JoinGate {
+impl JoinRateLimiter {
     /// Creates a limiter that allows a full burst.
     pub(crate) fn new(now: Instant) -> Self {
         Self { all: Bucket { tokens: JOINS_BURST, at: now }, by_network: BTreeMap::new(), last_sweep: now }
@@ -77,8 +75,7 @@ impl JoinGate {
 
     /// Counts an attempt from `address`, and returns whether it is allowed. Loopback has no per-network
     /// limit, since all users of the machine share that address.
-    // RENAME: allow
-    pub(crate) fn pass(&mut self, address: IpAddr, now: Instant) -> bool {
+    pub(crate) fn allow(&mut self, address: IpAddr, now: Instant) -> bool {
         if !address.is_loopback() && !self.allow_network(network(address), now) {
             return false;
         }
@@ -120,18 +117,18 @@ mod tests {
     #[test]
     fn joins_pass_in_a_burst_and_then_at_the_rate() {
         let start = Instant::now();
-        let mut gate = JoinGate::new(start);
-        let passed = (0..1000).filter(|_| gate.pass(ip(1), start)).count();
+        let mut gate = JoinRateLimiter::new(start);
+        let passed = (0..1000).filter(|_| gate.allow(ip(1), start)).count();
         assert_eq!(passed, JOINS_BURST_PER_NETWORK as usize);
         let later = start + Duration::from_secs(1);
-        assert_eq!((0..1000).filter(|_| gate.pass(ip(1), later)).count(), 5);
-        assert!(gate.pass(ip(2), later));
+        assert_eq!((0..1000).filter(|_| gate.allow(ip(1), later)).count(), 5);
+        assert!(gate.allow(ip(2), later));
     }
 
     #[test]
     fn the_gate_remembers_a_bounded_number_of_networks_and_forgets_the_idle_ones() {
         let start = Instant::now();
-        let mut gate = JoinGate::new(start);
+        let mut gate = JoinRateLimiter::new(start);
         for n in 0..20_000 {
             gate.allow_network(ip(n), start);
         }

@@ -148,8 +148,7 @@ impl SlotPool {
 
 impl PreauthSlot {
     /// Records activity on the connection.
-    // RENAME: record_activity
-    pub(crate) fn heard(&self) {
+    pub(crate) fn record_activity(&self) {
         let mut slots = self.preauth.slots();
         let now = slots.tick();
         let connections = slots.pool(self.is_known).networks.get_mut(&self.network);
@@ -159,8 +158,7 @@ impl PreauthSlot {
     }
 
     /// Records that the peer has authenticated, which makes its network a known one.
-    // RENAME: mark_authenticated
-    pub(crate) fn proved(&self) {
+    pub(crate) fn mark_authenticated(&self) {
         self.preauth.slots().known.add(self.network);
     }
 
@@ -202,7 +200,7 @@ mod tests {
         let preauth = PreauthLimiter::new(CAPACITY);
         let active = preauth.enter(ip(1));
         let silent: Vec<_> = (1..CAPACITY).map(|_| preauth.enter(ip(1))).collect();
-        active.heard();
+        active.record_activity();
         let newer: Vec<_> = (0..3).map(|_| preauth.enter(ip(1))).collect();
         assert!(is_open(&active));
         assert_eq!((still_open(&silent), still_open(&newer)), (vec![3, 4, 5, 6], vec![0, 1, 2]));
@@ -231,7 +229,7 @@ mod tests {
     #[test]
     fn known_and_unknown_networks_have_separate_pools() {
         let preauth = PreauthLimiter::new(CAPACITY);
-        preauth.enter(ip(1)).proved();
+        preauth.enter(ip(1)).mark_authenticated();
         let flood: Vec<_> = (10..100).map(|n| preauth.enter(ip(n))).collect();
         let known: Vec<_> = (0..CAPACITY).map(|_| preauth.enter(ip(1))).collect();
         let more: Vec<_> = (100..200).map(|n| preauth.enter(ip(n))).collect();
@@ -246,7 +244,7 @@ mod tests {
     fn a_bounded_number_of_known_networks_is_remembered_the_latest_among_them() {
         let preauth = PreauthLimiter::new(CAPACITY);
         for n in 0..20_000 {
-            preauth.enter(ip(n)).proved();
+            preauth.enter(ip(n)).mark_authenticated();
         }
         let known = &preauth.slots().known;
         assert!(known.recent.len() + known.earlier.len() <= 2 * KNOWN_NETWORKS);

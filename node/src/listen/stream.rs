@@ -15,7 +15,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 use tonic::transport::server::Connected;
 
-use crate::identity::admission::{ConnectionPlace, Peer};
+use crate::identity::admission::{ConnectionGuard, Peer};
 use crate::listen::preauth::PreauthSlot;
 
 /// What a request can know about its connection.
@@ -35,7 +35,7 @@ pub(crate) struct Accepted {
     closed: Pin<Box<WaitForCancellationFutureOwned>>,
     /// Set only on the join port.
     unauthenticated: Option<Unauthenticated>,
-    _slot: ConnectionPlace,
+    _slot: ConnectionGuard,
 }
 
 /// The limits of a connection to the join port, where peers never authenticate. It has a fixed lifetime, and
@@ -62,7 +62,7 @@ impl Accepted {
     pub(crate) fn new(
         tls: TlsStream<TcpStream>,
         info: ConnectionInfo,
-        slot: ConnectionPlace,
+        slot: ConnectionGuard,
         unauthenticated: Option<Unauthenticated>,
     ) -> Self {
         let closed = Box::pin(slot.token().clone().cancelled_owned());
@@ -107,7 +107,7 @@ impl AsyncRead for Accepted {
         let filled = buf.filled().len();
         let read = Pin::new(&mut self.tls).poll_read(cx, buf);
         if let Some(unauthenticated) = self.unauthenticated.as_ref().filter(|_| buf.filled().len() > filled) {
-            unauthenticated.slot.heard();
+            unauthenticated.slot.record_activity();
         }
         read
     }

@@ -63,7 +63,7 @@ impl VerifiedTicket {
     }
 
     pub(super) fn has_expired(&self, raft: &Handle) -> bool {
-        raft.stamped(id::now()) >= self.ticket.expires
+        raft.leader_time_or(id::now()) >= self.ticket.expires
     }
 
     /// Returns the label of the question's choice with this number, counted from 1. An answer names its choice by label, since a label
@@ -120,7 +120,7 @@ impl VerifiedTicket {
                     }
                     Err(refusal) => Outcome::Refused(refusal.message),
                 },
-                Err(error) if propose::may_pass(&error) => {
+                Err(error) if propose::is_transient(&error) => {
                     return Err(ServiceError::new("the cluster has no leader"));
                 }
                 Err(error) => Outcome::Refused(error.to_string()),

@@ -243,7 +243,7 @@ impl Person {
                 preferences.everybody || event.runner.is_none() || started_by.as_ref() == Some(&self.actor);
             is_own
                 && (group.is_some_and(|group| preferences.events.iter().any(|word| word == group.name()))
-                    || (!patterns.is_empty() && pattern::fits(event, &patterns)))
+                    || (!patterns.is_empty() && pattern::matches_any(event, &patterns)))
                 && *priority >= preferences.min_priority
                 && self.reports_project(preferences, event.project.as_ref())
         };
@@ -258,7 +258,7 @@ impl Person {
 
 /// Whether a channel reports questions at all. Only such a channel gets reminders.
 pub(super) fn wants_questions(preferences: &Preferences) -> bool {
-    let by_type = crate::history::query::type_fits(EventKind::QuestionOpened.as_str(), &preferences.events);
+    let by_type = crate::history::query::type_matches(EventKind::QuestionOpened.as_str(), &preferences.events);
     preferences.min_priority <= priority(EventKind::QuestionOpened)
         && (by_type || preferences.events.iter().any(|word| word == Group::Questions.name()))
 }

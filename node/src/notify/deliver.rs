@@ -204,7 +204,7 @@ impl Delivery {
                     has_more |= is_full;
                 }
                 Err(EventError::Trimmed { .. }) => {
-                    let Ok(Some(cut)) = raft.events_cut_upto() else { continue };
+                    let Ok(Some(cut)) = raft.events_trimmed_upto() else { continue };
                     // Queue the id of a trimmed event. Reading it fails when the message is composed, and the message then says that
                     // events are missing.
                     let gap = QueuedEvent { event: cut, priority: Priority::High, question: None };

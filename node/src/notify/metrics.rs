@@ -9,7 +9,7 @@ use stratavore_model::State;
 use stratavore_model::channel::Service;
 
 use super::Notifier;
-use crate::health::family::{float, labels, one, total};
+use crate::health::family::{float, labels, single_gauge, counter};
 
 type ByService = BTreeMap<(Service, &'static str), u64>;
 
@@ -61,27 +61,27 @@ impl Notifier {
         };
         let counts = self.counters.lock();
         vec![
-            one(
+            single_gauge(
                 "stratavore_notification_channels",
                 "Channels of all people.",
                 float(progress().len() as u64),
             ),
-            one(
+            single_gauge(
                 "stratavore_notification_channels_failing",
                 "Channels whose messages do not arrive, or whose answers cannot be fetched.",
                 float(failing.count() as u64),
             ),
-            total(
+            counter(
                 "stratavore_notification_attempts_total",
                 "Messages that this node has tried to send, by service and outcome.",
                 samples(&counts.attempts),
             ),
-            total(
+            counter(
                 "stratavore_notification_answers_total",
                 "Answers by signed buttons, replies and links that this node has handled.",
                 samples(&counts.answers),
             ),
-            one(
+            single_gauge(
                 "stratavore_notification_waiting_events",
                 "Events that wait for a channel, also for the end of quiet hours; 0 on a node that does not lead.",
                 float(counts.waiting),

@@ -155,7 +155,7 @@ fn preferences(request: &AddChannelRequest) -> Result<Preferences, Rejected> {
         return Err(Rejected::bad_argument("events", message, "use patterns such as 'budget.*'"));
     }
     let is_known = |event: &String| {
-        Group::is_name(event) || (event.len() <= PATTERN_BYTES_MAX && pattern::can_fit(event))
+        Group::is_name(event) || (event.len() <= PATTERN_BYTES_MAX && pattern::can_match(event))
     };
     if let Some(unknown) = request.events.iter().find(|event| !is_known(event)) {
         let message = format!("there is no event {:?}", super::text::cut(unknown, 80));
@@ -189,7 +189,7 @@ fn preferences(request: &AddChannelRequest) -> Result<Preferences, Rejected> {
         min_priority: priority("min_priority", &request.min_priority, Priority::Min)?,
         quiet: (!request.quiet_hours.is_empty()).then(|| quiet_hours(&request.quiet_hours)).transpose()?,
         wake_priority: priority("wake_priority", &request.wake_priority, Priority::Urgent)?,
-        time_zone: time_zone::spelled(&request.time_zone)?,
+        time_zone: time_zone::canonical_name(&request.time_zone)?,
         remind_after_ms: request.remind_after_ms.unwrap_or(REMIND_AFTER_MS),
         buttons_ms,
     })

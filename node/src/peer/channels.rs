@@ -50,8 +50,7 @@ impl Channels {
     }
 
     /// Returns a cache with its own connections, for traffic that must not queue behind other data.
-    // RENAME: with_own_connections
-    pub(crate) fn apart(self) -> Self {
+    pub(crate) fn with_own_connections(self) -> Self {
         Self::new(self.raft, self.dialer)
     }
 

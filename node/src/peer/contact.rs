@@ -15,13 +15,12 @@ use crate::link::hub::Hub;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The task that watches the contact with the leader.
-// RENAME: LeaderContactWatch
-pub(crate) struct Contact {
+pub(crate) struct LeaderContactWatch {
     pub(crate) raft: Handle,
     pub(crate) hub: Hub,
 }
 
-impl Contact {
+impl LeaderContactWatch {
     /// Runs until cancelled.
     pub(crate) async fn run(self, stop: CancellationToken) -> Result<(), Infallible> {
         let mut advised = false;

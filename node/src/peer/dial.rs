@@ -69,20 +69,20 @@ impl Dialer {
     ///
     /// # Errors
     /// Nothing answers, another node answers, or its key is not registered.
-    pub(crate) async fn dial(&self, node: NodeId, address: &str) -> io::Result<Watched> {
+    pub(crate) async fn dial(&self, node: NodeId, address: &str) -> io::Result<PeerStream> {
         let dialled = match tokio::time::timeout(DIAL_TIMEOUT, self.connect(node, address)).await {
             Ok(dialled) => dialled,
             Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "no answer in time")),
         };
         self.dial_errors.log_change(node, address, dialled.as_ref().err());
         let stream = dialled.inspect_err(|error| record_revocation(error, &self.removal, node))?;
-        Ok(Watched { stream, removal: self.removal.clone(), peer: node })
+        Ok(PeerStream { stream, removal: self.removal.clone(), peer: node })
     }
 
     async fn connect(&self, node: NodeId, address: &str) -> io::Result<TlsStream<TcpStream>> {
         let config = tls::raft_client(&self.own.borrow(), node.0).map_err(io::Error::other)?;
         let (stream, peer) = connect_tls(config, address).await?;
-        match self.registry.judge_node(&Actor::Node(node), &peer.spki) {
+        match self.registry.node_key_status(&Actor::Node(node), &peer.spki) {
             KeyStatus::Admit => Ok(stream),
             KeyStatus::Revoked => Err(refused(node, "was removed from the cluster")),
             KeyStatus::Unknown => Err(refused(node, "shows a key that is not registered for it")),
@@ -91,7 +91,7 @@ impl Dialer {
 
     /// As [`Dialer::dial`], but also tries the node's current address: openraft keeps dialling the address that a member had when the
     /// leader was elected.
-    async fn dial_any_address(&self, node: NodeId, address: &str) -> io::Result<Watched> {
+    async fn dial_any_address(&self, node: NodeId, address: &str) -> io::Result<PeerStream> {
         let found = {
             let mut dial_results = self.dial_results();
             // Mark the node as unreached first, since the caller may cancel this future.
@@ -128,13 +128,12 @@ impl Dialer {
     }
 
     /// Connects to `address` and returns the node of this cluster that answers there, if any.
-    // RENAME: identify_node_at
-    pub(crate) async fn who_is_at(&self, address: &str) -> Option<NodeId> {
+    pub(crate) async fn identify_node_at(&self, address: &str) -> Option<NodeId> {
         let config = tls::grpc_client(&self.own.borrow()).ok()?;
         let answered = tokio::time::timeout(DIAL_TIMEOUT, connect_tls(config, address)).await.ok()?;
         let admission::Peer { actor, spki } = answered.ok()?.1;
         match actor {
-            Actor::Node(node) if self.registry.judge_node(&actor, &spki) == KeyStatus::Admit => Some(node),
+            Actor::Node(node) if self.registry.node_key_status(&actor, &spki) == KeyStatus::Admit => Some(node),
             _ => None,
         }
     }
@@ -189,7 +188,7 @@ pub(crate) async fn channel(
 ) -> io::Result<Channel> {
     let config = tls::raft_client(own, node.0).map_err(io::Error::other)?;
     let (stream, _) = tokio::time::timeout(DIAL_TIMEOUT, connect_tls(config, address)).await??;
-    let mut stream = Some(TokioIo::new(Watched { stream, removal: removal.clone(), peer: node }));
+    let mut stream = Some(TokioIo::new(PeerStream { stream, removal: removal.clone(), peer: node }));
     let connector = tower::service_fn(move |_: Uri| {
         let stream = stream.take().ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected));
         async move { stream }
@@ -231,20 +230,19 @@ impl DialErrors {
 /// Records in `removal` if `error` says that the peer has revoked this node's key.
 fn record_revocation(error: &io::Error, removal: &Removal, peer: NodeId) {
     if Refusal::find(error) == Some(Refusal::Revoked) {
-        removal.told_by(peer);
+        removal.record_report(peer);
     }
 }
 
 /// A TLS stream that checks its read errors for a revocation of this node's key. In TLS 1.3 a client learns
 /// of that only at its first read.
-// RENAME: PeerStream
-pub(crate) struct Watched {
+pub(crate) struct PeerStream {
     stream: TlsStream<TcpStream>,
     removal: Removal,
     peer: NodeId,
 }
 
-impl AsyncRead for Watched {
+impl AsyncRead for PeerStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -258,7 +256,7 @@ impl AsyncRead for Watched {
     }
 }
 
-impl AsyncWrite for Watched {
+impl AsyncWrite for PeerStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, buf)
     }

@@ -24,11 +24,9 @@ pub(crate) struct Discovery {
     pub(crate) raft: Handle,
     pub(crate) dialer: Dialer,
     /// Where this node's raft port is now, `HOST:PORT`.
-    // RENAME: own_address
-    pub(crate) own: String,
+    pub(crate) own_address: String,
     /// Further Raft addresses to probe, given by an operator.
-    // RENAME: extra_addresses
-    pub(crate) named: Vec<String>,
+    pub(crate) extra_addresses: Vec<String>,
 }
 
 impl Discovery {
@@ -51,12 +49,12 @@ impl Discovery {
         let unreached = self.dialer.unreached();
         let mut missing: BTreeSet<NodeId> =
             registered.iter().map(|(node, _)| *node).filter(|node| unreached.contains(node)).collect();
-        let candidate_addresses = candidate_addresses((self.me, &self.own), &registered, &missing);
-        for candidate in candidate_addresses.into_iter().chain(self.named.clone()) {
+        let candidate_addresses = candidate_addresses((self.me, &self.own_address), &registered, &missing);
+        for candidate in candidate_addresses.into_iter().chain(self.extra_addresses.clone()) {
             if missing.is_empty() {
                 return;
             }
-            if let Some(node) = self.dialer.who_is_at(&candidate).await.filter(|node| missing.remove(node)) {
+            if let Some(node) = self.dialer.identify_node_at(&candidate).await.filter(|node| missing.remove(node)) {
                 tracing::info!(%node, address = candidate, "node found at another address than its own");
                 self.dialer.set_found(node, candidate);
             }

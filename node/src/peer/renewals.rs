@@ -64,9 +64,9 @@ impl RenewalHandle {
     /// Queues a renewal for the leader. It is dropped if the queue is full: the agent sends the next one in two seconds.
     pub(crate) fn submit(&self, link: &LinkHandle, renewal: v1::Renewal) {
         let link = link.clone();
-        if self.leadership.borrow().me {
+        if self.leadership.borrow().is_leader {
             let (host, received) = (link.host(), Instant::now());
-            self.local_queue.judge(Request { host, renewal, received, reply: ReplyTo::AgentLink(link) });
+            self.local_queue.submit(Request { host, renewal, received, reply: ReplyTo::AgentLink(link) });
         } else {
             self.relay.try_send(QueuedRenewal { link, renewal }).ok();
         }
@@ -86,7 +86,7 @@ impl RenewalRelay {
         let (relay, waiting) = mpsc::channel(QUEUE_CAPACITY);
         let leadership = raft.leadership();
         let handle = RenewalHandle { leadership: leadership.clone(), local_queue, relay };
-        (Self { leadership, channels: channels.apart(), waiting, last_ticket: 0 }, handle)
+        (Self { leadership, channels: channels.with_own_connections(), waiting, last_ticket: 0 }, handle)
     }
 
     /// Runs until cancelled.
@@ -100,7 +100,7 @@ impl RenewalRelay {
     async fn relay(&mut self) {
         loop {
             let now = *self.leadership.borrow_and_update();
-            match now.leader.filter(|_| !now.me) {
+            match now.leader.filter(|_| !now.is_leader) {
                 Some(leader) => {
                     if let Err(error) = self.relay_with(leader).await {
                         tracing::debug!(%leader, %error, "no renewals through this leader");

@@ -62,7 +62,7 @@ impl PeerService for Peers {
         request: Request<Streaming<RenewRequest>>,
     ) -> Result<Response<Self::RenewStream>, Status> {
         require_node(&request)?;
-        if !self.raft.leadership().borrow().me {
+        if !self.raft.leadership().borrow().is_leader {
             return Err(Status::failed_precondition("this node does not lead"));
         }
         let (out, stream) = mpsc::channel(STREAM_QUEUE);
@@ -97,7 +97,7 @@ impl PeerService for Peers {
         // committed until Raft can dial it.
         self.dialer.set_found(*node, addresses.raft.clone());
         let announcement = SetNodeAddress { node: *node, addresses, version, max_version };
-        if !announce::is_known(&self.raft, &announcement) {
+        if !announce::is_recorded(&self.raft, &announcement) {
             let applied = self.raft.propose(announce::entry(announcement)).await;
             let applied = applied.map_err(|error| Status::unavailable(error.to_string()))?;
             applied
@@ -105,7 +105,7 @@ impl PeerService for Peers {
                 .into_result()
                 .map_err(|refused| Status::failed_precondition(refused.to_string()))?;
         }
-        Ok(Response::new(AnnounceResponse { trusted: self.raft.read(announce::registered) }))
+        Ok(Response::new(AnnounceResponse { trusted: self.raft.read(announce::admitted_node_keys) }))
     }
 
     async fn host_stream(
@@ -189,7 +189,7 @@ async fn serve_renewals(
     loop {
         tokio::select! {
             changed = leadership.changed() => {
-                if changed.is_err() || !leadership.borrow_and_update().me {
+                if changed.is_err() || !leadership.borrow_and_update().is_leader {
                     out.send(Err(Status::failed_precondition("this node leads no more"))).await.ok();
                     return;
                 }
@@ -213,7 +213,7 @@ fn submit(renewals: &Renewals, request: RenewRequest, answers: &mpsc::Sender<v1:
     for v1::RelayedRenewal { host, ticket, renewal } in request.renewals {
         let (Ok(host), Some(renewal)) = (host.parse(), renewal) else { continue };
         let reply = ReplyTo::Peer { ticket, answers: answers.clone() };
-        renewals.judge(liveness::Request { host, renewal, received, reply });
+        renewals.submit(liveness::Request { host, renewal, received, reply });
     }
 }
 

@@ -22,24 +22,21 @@ const REQUEST_QUEUE_CAPACITY: usize = 16;
 #[derive(Clone)]
 pub(crate) enum HostRoute {
     /// The host's agent is connected to this node.
-    // RENAME: Local
-    Here(LinkHandle),
+    Local(LinkHandle),
     /// The host's agent is connected to the node `gateway`.
-    // RENAME: ViaGateway
-    There { gateway: NodeId, channels: Channels },
+    ViaGateway { gateway: NodeId, channels: Channels },
 }
 
 impl HostRoute {
     /// Returns the route from node `me` to the host, and the number of the agent's current connection. The
     /// replicated state decides which node is the gateway, because an older local connection may be dead and
     /// still look open until its idle timeout.
-    // RENAME: for_host
-    pub(crate) fn to(host: &HostRecord, me: NodeId, hub: &Hub, channels: &Channels) -> Option<(Self, u64)> {
+    pub(crate) fn for_host(host: &HostRecord, me: NodeId, hub: &Hub, channels: &Channels) -> Option<(Self, u64)> {
         let gateway = host.gateway?;
         let route = if gateway == me {
-            Self::Here(hub.connected(host)?)
+            Self::Local(hub.connected(host)?)
         } else {
-            Self::There { gateway, channels: channels.clone() }
+            Self::ViaGateway { gateway, channels: channels.clone() }
         };
         Some((route, host.connection))
     }
@@ -55,8 +52,8 @@ impl HostRoute {
         request: stream_header::Request,
     ) -> Result<(Requests, Replies), RelayError> {
         match self {
-            Self::Here(link) => relay::open(link, request).await,
-            Self::There { gateway, channels } => {
+            Self::Local(link) => relay::open(link, request).await,
+            Self::ViaGateway { gateway, channels } => {
                 open_through_gateway(*gateway, channels, host, caller, request).await
             }
         }

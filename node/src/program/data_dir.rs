@@ -12,7 +12,7 @@ use stratavore_certs::Credentials;
 use stratavore_model::{ClusterId, NodeId};
 use stratavore_settings::chain;
 
-use crate::identity::removal::{RemovalSource, names};
+use crate::identity::removal::{RemovalSource, format_nodes};
 use crate::program::exit::{Code, Failure};
 
 /// Format of `node.json` that this program writes and the newest it reads.
@@ -72,8 +72,7 @@ impl NodeFile {
 
 /// Builds the error with which a removed node exits. If the removal is certain, also writes the `removed`
 /// marker.
-// RENAME: removal_failure
-pub(crate) fn out(node: NodeId, out: &RemovalSource, dir: &DataDir) -> Failure {
+pub(crate) fn removal_failure(node: NodeId, out: &RemovalSource, dir: &DataDir) -> Failure {
     match out {
         RemovalSource::Removed(reason) => {
             DataDir::mark_removed(dir.path(), reason);
@@ -83,7 +82,7 @@ pub(crate) fn out(node: NodeId, out: &RemovalSource, dir: &DataDir) -> Failure {
             Code::Removed,
             format!(
                 "node {node} has no quorum: {} were recovered without it and report it as removed, and no other member answers",
-                names(by)
+                format_nodes(by)
             ),
             format!(
                 "if that is the cluster to keep, join again with a new token and an empty --data-dir. This directory may \
@@ -175,8 +174,7 @@ impl DataDir {
     ///
     /// # Errors
     /// The file system refused.
-    // RENAME: finish_join
-    pub(crate) fn joined(&self, node: &NodeFile) -> Result<(), Failure> {
+    pub(crate) fn finish_join(&self, node: &NodeFile) -> Result<(), Failure> {
         self.write_node_file(node)?;
         // A leftover marker is harmless, because a directory with `node.json` is never joined again.
         fs::remove_file(self.path.join(JOINING)).ok();

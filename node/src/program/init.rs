@@ -118,8 +118,8 @@ impl KeyMaterial {
             node_version: env!("CARGO_PKG_VERSION").to_owned(),
             admin,
             admin_spki: self.admin.spki().0,
-            version: stratavore_model::COMMAND_VERSION,
-            node_max_version: stratavore_model::COMMAND_VERSION,
+            version: stratavore_model::NEWEST_CLUSTER_VERSION,
+            node_max_version: stratavore_model::NEWEST_CLUSTER_VERSION,
         })
     }
 

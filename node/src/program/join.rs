@@ -65,7 +65,7 @@ pub async fn join(data_dir: &Path, request: Request, config: &Config) -> Result<
     let request = v1::JoinRequest {
         node: Some(v1::NodeAddress { id: 0, grpc, quic, raft, join }),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        max_version: stratavore_model::COMMAND_VERSION,
+        max_version: stratavore_model::NEWEST_CLUSTER_VERSION,
         ..stratavore_join::request(&token, &key).map_err(failure)?
     };
     let response = stratavore_join::redeem(&servers, &token, &request).await.map_err(failure)?;
@@ -77,7 +77,7 @@ pub async fn join(data_dir: &Path, request: Request, config: &Config) -> Result<
     dir.save_credentials(&credentials)?;
     Trust::of_join(&response.trusted).save(dir.path())?;
     stratavore_raft::prepare_learner(dir.path(), node, cluster).map_err(|error| storage::failure(&error))?;
-    dir.joined(&NodeFile::new(cluster, node, &[], advertise.host, ports))?;
+    dir.finish_join(&NodeFile::new(cluster, node, &[], advertise.host, ports))?;
     Ok(Joined { cluster_id: cluster.to_string(), node_id: node.0 })
 }
 

@@ -37,7 +37,7 @@ impl std::fmt::Display for Recovered {
 pub async fn recover_accept_loss(data_dir: &Path, lost_quorum: bool) -> Result<Recovered, Failure> {
     let (dir, node) = DataDir::open(data_dir)?;
     if lost_quorum {
-        survivors::refuse_while_they_serve(&dir, &node).await?;
+        survivors::check_quorum_is_lost(&dir, &node).await?;
     }
     let nonce = id::random().map_err(|error| Failure::generic("cannot recover", &error))?;
     let params =

@@ -11,7 +11,7 @@ use stratavore_model::command::{
     CUT_KEYS_MAX, CreateToken, CutKeys, Joiner, RedeemToken, RemoveNode, SetNodeAddress,
 };
 use stratavore_model::{
-    Actor, COMMAND_VERSION, ClusterId, Command, Entry, HostState, NodeAddresses, NodeId, Role, State,
+    Actor, NEWEST_CLUSTER_VERSION, ClusterId, Command, Entry, HostState, NodeAddresses, NodeId, Role, State,
     TokenId, UserName,
 };
 use stratavore_raft::{BackupError, BackupHeader, ReservedNode, RestoreParams};
@@ -116,7 +116,7 @@ pub async fn restore(data_dir: &Path, request: Request, config: &Config) -> Resu
         .await
         .map_err(|error| backup_failure(&error))?;
     dir.save_credentials(&key_material.node)?;
-    removed_keys::begin(dir.path(), &removed)
+    removed_keys::create(dir.path(), &removed)
         .map_err(|error| Failure::generic("cannot keep the list of removed keys", &error))?;
     let admin_file = data_dir.join(ADMIN_FILE);
     key_material.save_admin(&admin_file)?;
@@ -169,7 +169,7 @@ impl RestorePlan {
             nonce: self.nonce,
             incarnation_min: self.incarnation_min,
             at: id::now(),
-            then: self.entries(state, &key_material).map_err(|error| chain(&*error))?,
+            follow_up_entries: self.entries(state, &key_material).map_err(|error| chain(&*error))?,
         };
         Ok((params, key_material))
     }
@@ -230,7 +230,7 @@ impl RestorePlan {
         let remove = |node| Command::RemoveNode(RemoveNode { node });
         commands.extend(old.into_iter().map(remove));
         let version = env!("CARGO_PKG_VERSION").to_owned();
-        let (addresses, max_version) = (key_material.location.addresses.clone(), COMMAND_VERSION);
+        let (addresses, max_version) = (key_material.location.addresses.clone(), NEWEST_CLUSTER_VERSION);
         commands.push(Command::SetNodeAddress(SetNodeAddress {
             node: last,
             addresses: addresses.clone(),

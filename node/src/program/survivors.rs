@@ -14,8 +14,8 @@ use stratavore_proto::v1::GetStatusRequest;
 use stratavore_proto::v1::cluster_service_client::ClusterServiceClient;
 
 use crate::convert::id;
-use crate::identity::removal::{Removal, names, no_quorum_is_left};
-use crate::link::certificate::of_node;
+use crate::identity::removal::{Removal, format_nodes, no_quorum_is_left};
+use crate::link::certificate::node_credentials;
 use crate::peer::dial;
 use crate::program::data_dir::{self, DataDir, NodeFile};
 use crate::program::exit::{Code, Failure};
@@ -70,9 +70,8 @@ fn check_quorum(
 ///
 /// # Errors
 /// The quorum is not lost, or this node was removed; with what to do instead.
-// RENAME: check_quorum_is_lost
-pub(crate) async fn refuse_while_they_serve(dir: &DataDir, node: &NodeFile) -> Result<(), Failure> {
-    let (state, members) = match stratavore_raft::known(dir.path()) {
+pub(crate) async fn check_quorum_is_lost(dir: &DataDir, node: &NodeFile) -> Result<(), Failure> {
+    let (state, members) = match stratavore_raft::read_applied_state(dir.path()) {
         Ok(known) => known,
         Err(error) => {
             tracing::warn!(%error, "the other members are unknown, so their quorum cannot be checked");
@@ -82,7 +81,7 @@ pub(crate) async fn refuse_while_they_serve(dir: &DataDir, node: &NodeFile) -> R
     let me = NodeId(node.node_id);
     let own = dir.credentials(node)?;
     // Present a certificate from every CA, because a peer that was away may not know the newest one.
-    let known = state.cluster().map(|cluster| of_node(cluster, me, own.key(), &[], id::now().0 / 1000));
+    let known = state.cluster().map(|cluster| node_credentials(cluster, me, own.key(), &[], id::now().0 / 1000));
     let own = Arc::new(known.transpose().unwrap_or_default().unwrap_or(own));
     let others = state.nodes().filter(|other| !other.removed && other.id != me);
     let asked = others.map(|other| {
@@ -95,10 +94,10 @@ pub(crate) async fn refuse_while_they_serve(dir: &DataDir, node: &NodeFile) -> R
     let run = format!("start this node with `stratavored run --data-dir {}`", dir.path().display());
     match verdict {
         QuorumCheck::Lost => Ok(()),
-        QuorumCheck::Removed(by) => Err(data_dir::removed(me.0, &format!("{} say so", names(&by)))),
+        QuorumCheck::Removed(by) => Err(data_dir::removed(me.0, &format!("{} say so", format_nodes(&by)))),
         QuorumCheck::Serving(by) => Err(Failure::saying(
             Code::Conflict,
-            format!("the quorum is not lost: it is reported by {}", names(&by)),
+            format!("the quorum is not lost: it is reported by {}", format_nodes(&by)),
             if stratavore_raft::is_half_recovered(dir.path()) {
                 format!("this directory is half recovered: {again}")
             } else {
@@ -107,7 +106,7 @@ pub(crate) async fn refuse_while_they_serve(dir: &DataDir, node: &NodeFile) -> R
         )),
         QuorumCheck::QuorumPossible(by) => Err(Failure::saying(
             Code::Conflict,
-            format!("the quorum is not lost: this node would form one with {}", names(&by)),
+            format!("the quorum is not lost: this node would form one with {}", format_nodes(&by)),
             format!(
                 "{run}. If its directory is damaged, the other's data is complete: stop that one and recover it instead"
             ),
@@ -130,7 +129,7 @@ async fn ask(own: &Credentials, node: NodeId, address: &str) -> Option<PeerStatu
         // A node that does not answer in time is not serving.
         Err(_) => return None,
     };
-    Some(if removal.is_told() { PeerStatus::Removed } else { status })
+    Some(if removal.is_reported() { PeerStatus::Removed } else { status })
 }
 
 #[cfg(test)]

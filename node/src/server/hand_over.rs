@@ -11,7 +11,7 @@ const HAND_OVER_GRACE: Duration = Duration::from_secs(3);
 /// Transfers leadership if this node leads and there is another voter.
 pub(crate) async fn hand_over(raft: &Handle) {
     let alone = raft.membership().voters().count() <= 1;
-    if alone || !raft.leadership().borrow().me {
+    if alone || !raft.leadership().borrow().is_leader {
         return;
     }
     match tokio::time::timeout(HAND_OVER_GRACE, raft.transfer_leadership(None)).await {

@@ -105,7 +105,7 @@ impl Server {
         // The leader sets the timestamp of every entry, including those that other nodes forward (rule P4 in
         // docs/protocol.md).
         let clock = Clock::new(NodeId(node.node_id));
-        raft.set_stamp(Arc::new({
+        raft.set_leader_clock(Arc::new({
             let clock = clock.clone();
             move || clock.now()
         }));
@@ -157,7 +157,7 @@ impl Server {
         let reason = tokio::select! {
             reason = raft.fatal() => reason,
             Some(reason) = fatal_errors.recv() => reason,
-            out = removal.happened(raft.clone()) => return data_dir::out(self.node, &out, &self.data_dir),
+            out = removal.wait_until_removed(raft.clone()) => return data_dir::removal_failure(self.node, &out, &self.data_dir),
         };
         Failure::saying(
             Code::Fatal,
@@ -187,7 +187,7 @@ impl Server {
     /// background loops, calls in flight and Raft, in that order. Runners keep running.
     pub async fn drain(self) {
         let Self { raft, groups, close_waiter, root, registry, node, .. } = self;
-        planned_stop::cover(node, &raft).await;
+        planned_stop::prepare(node, &raft).await;
         hand_over(&raft).await;
         for (name, group) in groups.in_order() {
             if !group.stop(STEP_GRACE).await {

@@ -15,10 +15,10 @@ use crate::api::Api;
 use crate::config::{self, daemon};
 use crate::grpc;
 use crate::health::clock::{Clock, ClockWatch};
-use crate::health::counted::Counted;
+use crate::health::counted::EventMetrics;
 use crate::health::http::{self, Probes};
 use crate::health::metrics::Metrics;
-use crate::health::quarantine::{Guard, Quarantine};
+use crate::health::quarantine::{QuarantineGuard, Quarantine};
 use crate::history::History;
 use crate::hosts::dispatch::Dispatch;
 use crate::hosts::forgotten;
@@ -32,15 +32,15 @@ use crate::leader::placement::PlacementCounters;
 use crate::leader::speculative::SpeculativePlacer;
 use crate::link::bundle::TrustUpdates;
 use crate::link::certificate::Issuer;
-use crate::link::endpoint::{CloseWaiter, Link};
+use crate::link::endpoint::{CloseWaiter, AgentEndpoint};
 use crate::link::handshake::Handshaker;
 use crate::link::hub::Hub;
 use crate::link::ingest::Ingest;
 use crate::listen::accept::{Acceptor, AdmissionPolicy};
-use crate::listen::bounds::JoinGate;
+use crate::listen::bounds::JoinRateLimiter;
 use crate::notify::Notifier;
 use crate::peer::channels::Channels;
-use crate::peer::contact::Contact;
+use crate::peer::contact::LeaderContactWatch;
 use crate::peer::dial::Dialer;
 use crate::peer::discovery::Discovery;
 use crate::peer::renewals::RenewalRelay;
@@ -100,7 +100,7 @@ pub(super) struct NodeParts {
     clock: Clock,
     issuer: Issuer,
     renewals: Renewals,
-    counted: Counted,
+    counted: EventMetrics,
     placement: PlacementCounters,
     history: History,
     notifier: Notifier,
@@ -119,7 +119,7 @@ impl NodeParts {
         root: &Tasks,
         started: Instant,
     ) -> Result<Self, Failure> {
-        let counted = Counted::new().map_err(|error| Failure::generic("a metric is not valid", &error))?;
+        let counted = EventMetrics::new().map_err(|error| Failure::generic("a metric is not valid", &error))?;
         let me = NodeId(node.node_id);
         // A node that found its stored state damaged starts in quarantine and serves nothing, unless it is
         // the only voter (rule P24 in docs/protocol.md).
@@ -163,9 +163,9 @@ impl NodeParts {
         groups.loops.spawn(TaskKind::Dispatch, dispatch.run(stop.clone()));
         groups.loops.spawn(TaskKind::Ingest, ingest.run(stop.clone()));
         groups.loops.spawn(TaskKind::Renewals, relay.run(stop.clone()));
-        let contact = Contact { raft: self.raft.clone(), hub: self.hub.clone() };
+        let contact = LeaderContactWatch { raft: self.raft.clone(), hub: self.hub.clone() };
         groups.loops.spawn(TaskKind::Contact, contact.run(stop.clone()));
-        let guard = Guard {
+        let guard = QuarantineGuard {
             node: self.node,
             raft: self.raft.clone(),
             hub: self.hub.clone(),
@@ -205,23 +205,23 @@ impl NodeParts {
             tasks: groups.link.clone(),
             quarantine: self.quarantine.clone(),
         };
-        let link = Link::new(socket, &self.tls.quic(), handshaker, secret, groups.link.clone())?;
-        let farewell = link.farewell();
+        let link = AgentEndpoint::new(socket, &self.tls.quic(), handshaker, secret, groups.link.clone())?;
+        let farewell = link.close_waiter();
         link.start(self.tls.quic());
         Ok(farewell)
     }
 
     /// Starts the tasks that announce this node's addresses and that find nodes whose address has changed.
     pub(super) fn start_discovery(&self, groups: &Groups, at: NodeAddresses, peers: &[Advertise]) {
-        let named = peers.iter().map(|peer| address::at(&peer.host, peer.port.unwrap_or(daemon::RAFT_PORT)));
+        let named = peers.iter().map(|peer| address::host_port(&peer.host, peer.port.unwrap_or(daemon::RAFT_PORT)));
         let discovery_task = Discovery {
             me: self.node,
             raft: self.raft.clone(),
             dialer: self.dialer.clone(),
-            own: at.raft.clone(),
-            named: named.collect(),
+            own_address: at.raft.clone(),
+            extra_addresses: named.collect(),
         };
-        groups.loops.spawn(TaskKind::Search, discovery_task.run(groups.loops.token().clone()));
+        groups.loops.spawn(TaskKind::Discovery, discovery_task.run(groups.loops.token().clone()));
         let announce = Announce {
             node: self.node,
             addresses: at,
@@ -327,7 +327,7 @@ impl NodeParts {
     }
 
     pub(super) fn start_join(&self, groups: &Groups, listener: TcpListener) {
-        let gate = Arc::new(Mutex::new(JoinGate::new(Instant::now())));
+        let gate = Arc::new(Mutex::new(JoinRateLimiter::new(Instant::now())));
         let admission_policy = AdmissionPolicy::Unauthenticated { lifetime: join::CONNECTION_LIFETIME, gate };
         let acceptor = self.acceptor("join", listener, self.tls.join(), admission_policy, groups);
         let join = Join {

@@ -30,8 +30,7 @@ const PROPOSE_WITHIN: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Turns on maintenance if this stop requires it. Call this before stopping any part of the node.
-// RENAME: prepare
-pub(crate) async fn cover(node: NodeId, raft: &Handle) {
+pub(crate) async fn prepare(node: NodeId, raft: &Handle) {
     raft.set_leaving();
     if !raft.read(query::any_finite_hold) {
         return;

@@ -55,8 +55,7 @@ pub(crate) enum TaskKind {
     /// Tells the cluster this node's current addresses.
     Announce,
     /// Looks for nodes that have moved.
-    // RENAME: Discovery
-    Search,
+    Discovery,
     /// The HTTP port for Prometheus and probes.
     Http,
     /// One connection or stream of REST and the web page.
@@ -105,7 +104,7 @@ impl TaskKind {
             Self::Sessions => ("sessions", OnError::Log),
             Self::Count => ("count", OnError::Fatal),
             Self::Announce => ("announce", OnError::Log),
-            Self::Search => ("search", OnError::Log),
+            Self::Discovery => ("search", OnError::Log),
             Self::Http => ("http", OnError::Fatal),
             Self::Web => ("web", OnError::Log),
             Self::Certificate => ("certificate", OnError::Log),

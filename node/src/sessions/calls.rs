@@ -207,7 +207,7 @@ impl Sessions {
 /// that this run wants to discard (rule S2).
 fn has_successor(state: &State, session_run: SessionRun) -> bool {
     let Some(session) = state.session(session_run.session) else { return true };
-    let epochs = [session.joint.map(|joint| joint.epoch), session.owner(state).and_then(|owner| owner.epoch)];
+    let epochs = [session.resume_point.map(|joint| joint.epoch), session.owner(state).and_then(|owner| owner.epoch)];
     let scope = session_run.session.to_string();
     epochs.into_iter().any(|epoch| epoch > Some(session_run.epoch))
         || state.sessions().any(|fork| fork.awaited_origin().is_some_and(|origin| origin.scope == scope))
@@ -216,7 +216,7 @@ fn has_successor(state: &State, session_run: SessionRun) -> bool {
 /// The host's access according to the replicated state, which knows only the session's newest run.
 fn access_from_state(state: &State, session_run: SessionRun) -> Option<StoreAccess> {
     let session = state.session(session_run.session)?;
-    let ownership = match session.joint.filter(|joint| joint.epoch == session_run.epoch)? {
+    let ownership = match session.resume_point.filter(|joint| joint.epoch == session_run.epoch)? {
         joint if joint.host == session_run.host => Ownership::Current,
         _ if session.summary.activity == "starting" && session.summary.checkpoint.is_empty() => {
             Ownership::Lender

@@ -109,7 +109,7 @@ impl Sessions {
     /// host that has the directory or, failing that, from the first checkpoint of another session that
     /// started there.
     pub(super) async fn borrow(&self, session_run: SessionRun) -> Result<Bytes, ApiError> {
-        let (session, person) = self.placed(session_run)?;
+        let (session, person) = self.current_run(session_run)?;
         let (hosts, siblings) = self.raft.read(|state| sources(state, &session, session_run.host));
         for host in hosts {
             if let Some(checkpoint) = self.request_from_host(host, &session, &person, session_run).await {
@@ -142,7 +142,7 @@ impl Sessions {
         session_run: SessionRun,
     ) -> Option<Bytes> {
         let (route, _) =
-            self.raft.read(|state| HostRoute::to(state.host(host)?, self.node, &self.hub, &self.channels))?;
+            self.raft.read(|state| HostRoute::for_host(state.host(host)?, self.node, &self.hub, &self.channels))?;
         let lend = v1::LendStream {
             session: session.id.to_string(),
             epoch: Some(id::epoch(session_run.epoch)),
@@ -172,7 +172,7 @@ fn sources(state: &State, session: &SessionRecord, requesting_host: HostId) -> (
         .collect();
     siblings.sort_by_key(|other| std::cmp::Reverse(other.created_at));
     let in_place = siblings.iter().filter(|other| other.summary.tree == session.spec.workdir);
-    let likely: BTreeSet<_> = in_place.filter_map(|other| Some(other.joint?.host)).collect();
+    let likely: BTreeSet<_> = in_place.filter_map(|other| Some(other.resume_point?.host)).collect();
     let mut hosts: Vec<_> = state
         .hosts()
         .filter(|host| host.id != requesting_host && host.state == HostState::Ready)

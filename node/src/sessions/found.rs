@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use stratavore_journal::conversation::{self, Records};
 use stratavore_journal::{Begin, Record, Totals, names};
-use stratavore_model::session::{Joint, Summary, Workspace};
+use stratavore_model::session::{ResumePoint, Summary, Workspace};
 use stratavore_model::{Actor, Millis, OnDisconnect, RunnerSpec, SessionRecord, SessionSpec};
 use stratavore_store::Error;
 use uuid::Uuid;
@@ -25,7 +25,7 @@ impl Sessions {
             return Ok(Vec::new());
         }
         let mut ids: Vec<Uuid> =
-            self.used().await?.scopes().await?.iter().filter_map(|scope| scope.parse().ok()).collect();
+            self.initialized_store().await?.scopes().await?.iter().filter_map(|scope| scope.parse().ok()).collect();
         self.raft.read(|state| ids.retain(|id| state.session(*id).is_none()));
         ids.sort_unstable();
         Ok(ids)
@@ -79,7 +79,7 @@ fn row(id: Uuid, epoch: u64, begin: Begin, totals: Totals, closed: bool) -> Opti
         SessionSpec { id, agent, needs, chat, workspace: Workspace::Worktree, ..SessionSpec::default() };
     let session = Some(Box::new(session));
     let joint =
-        |host| Joint { epoch: id::epoch_of(names::epoch(epoch)), host, after: None, at: Millis(begin.at_ms) };
+        |host| ResumePoint { epoch: id::epoch_of(names::epoch(epoch)), host, after: None, at: Millis(begin.at_ms) };
     Some(SessionRecord {
         id,
         name: begin.name.parse().ok()?,
@@ -96,8 +96,8 @@ fn row(id: Uuid, epoch: u64, begin: Begin, totals: Totals, closed: bool) -> Opti
         }),
         created_by: begin.person.parse().unwrap_or(Actor::System),
         runner: begin.runner.parse().ok(),
-        joint: begin.host.parse().ok().map(joint),
-        wish: None,
+        resume_point: begin.host.parse().ok().map(joint),
+        requested_host: None,
         summary: Summary {
             own_id,
             title,

@@ -2,13 +2,13 @@
 //! the nodes' replicated storage for session data.
 //!
 //! Before the run starts, a majority of the nodes determines where the previous journal ends, and that
-//! *resume point* (`Joint`) is committed to the Raft log (rule S2 in docs/protocol.md). Anything that the
+//! *resume point* (`ResumePoint`) is committed to the Raft log (rule S2 in docs/protocol.md). Anything that the
 //! previous host writes later is not part of the conversation.
 
 use bytes::Bytes;
 use stratavore_journal::{Begin, Point, Record, conversation, names, remote};
 use stratavore_model::command::JoinSession;
-use stratavore_model::session::{self, Joint};
+use stratavore_model::session::{self, ResumePoint};
 use stratavore_model::{Actor, Code, Command, HostState, Rejected, SessionRecord, State};
 use stratavore_store::Error;
 
@@ -21,15 +21,15 @@ impl Sessions {
     /// Commits the run's resume point, starts its journal and returns the journal's first record. Idempotent.
     /// With `impatient`, it does not wait for the previous host to finish uploading.
     pub(super) async fn open_run(&self, session_run: SessionRun, impatient: bool) -> Result<Bytes, ApiError> {
-        let (session, _) = self.placed(session_run)?;
-        if session.joint.is_none_or(|joint| joint.epoch != session_run.epoch) {
+        let (session, _) = self.current_run(session_run)?;
+        if session.resume_point.is_none_or(|joint| joint.epoch != session_run.epoch) {
             let after = self.resume_point(&session, session_run, impatient).await?;
             let after = after.map(|Point { epoch, offset }| session::Point { epoch, offset });
             let join = JoinSession { session: session.id, epoch: session_run.epoch, after };
             self.propose(Actor::Node(self.node), Command::JoinSession(join)).await?;
         }
-        let (session, person) = self.placed(session_run)?;
-        let joint = session.joint.ok_or_else(|| ApiError::Internal("a joint was lost".into()))?;
+        let (session, person) = self.current_run(session_run)?;
+        let joint = session.resume_point.ok_or_else(|| ApiError::Internal("a joint was lost".into()))?;
         let mut line = Vec::new();
         Record::Begin(Box::new(begin(&session, joint, &person))).write(&mut line);
         remote::put(self, &names::journal(&session.id.to_string(), session_run.number()), &line).await?;
@@ -38,8 +38,7 @@ impl Sessions {
 
     /// Returns the session and the person who launched the run, or an error if this is not the session's
     /// current run.
-    // RENAME: current_run
-    pub(super) fn placed(&self, session_run: SessionRun) -> Result<(SessionRecord, Actor), Rejected> {
+    pub(super) fn current_run(&self, session_run: SessionRun) -> Result<(SessionRecord, Actor), Rejected> {
         let found = self.raft.read(|state| {
             let session = state.session(session_run.session)?;
             let owner = session.owner(state)?;
@@ -74,7 +73,7 @@ impl Sessions {
         }
         // If the state knows a later journal than the store has, the cluster was restored and its hosts are
         // still refilling the store (rule S6).
-        let known = session.joint.and_then(|joint| {
+        let known = session.resume_point.and_then(|joint| {
             if session.summary.tree.is_empty() || session.summary.activity == "starting" {
                 joint.after.map(|after| after.epoch)
             } else {
@@ -104,14 +103,14 @@ impl Sessions {
 
 /// The name of the previous run's host, if it is reachable and has not finished uploading.
 fn still_storing(state: &State, session: &SessionRecord, session_run: SessionRun) -> Option<String> {
-    let host = state.host(session.joint?.host)?;
+    let host = state.host(session.resume_point?.host)?;
     (!session.summary.closed && host.id != session_run.host && host.state == HostState::Ready)
         .then(|| host.name.to_string())
 }
 
 /// Builds the journal's first record. Two nodes may both write it, so it uses only data that is constant
 /// during the run.
-fn begin(session: &SessionRecord, joint: Joint, person: &Actor) -> Begin {
+fn begin(session: &SessionRecord, joint: ResumePoint, person: &Actor) -> Begin {
     let (spec, wanted) = (&session.spec, session.spec.session.clone().unwrap_or_default());
     Begin {
         after: joint.after.map(|session::Point { epoch, offset }| Point { epoch, offset }),

@@ -31,7 +31,7 @@ impl Cluster for Members {
     }
 
     fn is_leader(&self) -> bool {
-        self.raft.leadership().borrow().me
+        self.raft.leadership().borrow().is_leader
     }
 
     fn is_unused(&self) -> bool {

@@ -60,7 +60,7 @@ impl Sessions {
         channels: Channels,
         (config, data_dir): (&config::Sessions, &Path),
     ) -> Result<Self, Error> {
-        let members = members::Members { node, raft: raft.clone(), channels: channels.clone().apart() };
+        let members = members::Members { node, raft: raft.clone(), channels: channels.clone().with_own_connections() };
         let options = Config {
             dir: data_dir.join("store"),
             bytes_max: config.bytes_max,
@@ -79,8 +79,7 @@ impl Sessions {
 
     /// Returns the store. At the first use in a cluster, this initializes it and records that in the
     /// replicated state.
-    // RENAME: initialized_store
-    pub(crate) async fn used(&self) -> Result<&Store, ApiError> {
+    pub(crate) async fn initialized_store(&self) -> Result<&Store, ApiError> {
         if !self.raft.read(has_store) {
             // Check first, because a leader of the first release could not even decode the proposal (rule P22
             // in docs/protocol.md).
@@ -145,7 +144,7 @@ fn has_store(state: &State) -> bool {
 
 /// Refuses sessions and secrets while nodes of the first release may be members (rule P22).
 pub(crate) fn check_version(state: &State) -> Result<(), Rejected> {
-    if state.is_at(stratavore_model::REVISED_SINCE) {
+    if state.is_at(stratavore_model::VERSION_6) {
         return Ok(());
     }
     let next = "update every node, then run `stratavore cluster finalize`";
@@ -162,7 +161,7 @@ impl Remote for Sessions {
 
     async fn call(&self, request: StoreRequest) -> Result<StoreResponse, ApiError> {
         let (store, key, offset) =
-            (self.used().await?, key_of(request.key.unwrap_or_default()), request.offset);
+            (self.initialized_store().await?, key_of(request.key.unwrap_or_default()), request.offset);
         let mut response = StoreResponse::default();
         match request.verb {
             Some(Verb::Append(data)) => {

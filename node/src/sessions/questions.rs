@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use stratavore_model::command::{OpenQuestion, SettleQuestion};
-use stratavore_model::inbox::{Asked, POLICY, QUESTION_BYTES_MAX, question_id};
+use stratavore_model::inbox::{QuestionContent, POLICY, QUESTION_BYTES_MAX, question_id};
 use stratavore_model::{Actor, Command, EventKind, HostId, State};
 use stratavore_proto::v1::{HostQuestion, QuestionNews, QuestionReceipt};
 use stratavore_raft::AppliedBatch;
@@ -25,7 +25,7 @@ pub(crate) async fn changed(changes: &mut Receiver<std::sync::Arc<AppliedBatch>>
         [EventKind::QuestionOpened, EventKind::QuestionAnswered, EventKind::QuestionClosed];
     loop {
         match changes.recv().await {
-            Ok(batch) if !batch.jumped && !batch.events.iter().any(|event| KINDS.contains(&event.kind)) => {}
+            Ok(batch) if !batch.state_replaced && !batch.events.iter().any(|event| KINDS.contains(&event.kind)) => {}
             Ok(_) | Err(RecvError::Lagged(_)) => return true,
             Err(RecvError::Closed) => return false,
         }
@@ -42,7 +42,7 @@ impl Sessions {
         let HostQuestion { key, kind, tool, text, mut subject, choices, hidden } = asked;
         let (SessionRun { host, session, epoch }, id) =
             (session_run, question_id(session_run.session, session_run.epoch, &key));
-        let asked = Asked { kind, tool, text, truncated: false, choices, hidden }.bounded();
+        let asked = QuestionContent { kind, tool, text, truncated: false, choices, hidden }.bounded();
         subject.truncate(subject.ceil_char_boundary(QUESTION_BYTES_MAX.min(subject.len())));
         let open = OpenQuestion { host, session, epoch, id: id.clone(), asked, subject };
         self.propose(Actor::Host(host), Command::OpenQuestion(Box::new(open))).await?;

@@ -36,7 +36,7 @@ impl Sessions {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let has_any = |state: &State| has_store(state) || state.sessions().next().is_some();
-            if !self.raft.leadership().borrow().me || !self.raft.read(has_any) {
+            if !self.raft.leadership().borrow().is_leader || !self.raft.read(has_any) {
                 continue;
             }
             let now = self.raft.read(State::now);
@@ -76,13 +76,13 @@ impl Sessions {
             self.propose(Actor::System, Command::DeleteSession(DeleteSession { session })).await?;
         }
         let (deleted, inactive) =
-            (self.ids(|session, _| session.deleted), self.ids(DropSessions::has_rested));
+            (self.ids(|session, _| session.deleted), self.ids(DropSessions::is_long_unused));
         let copied = origins
             .difference(&awaited)
             .filter(|scope| scope.starts_with(names::SEED) && !self.store.is_deleted(scope));
         let scopes: Vec<String> = copied.cloned().chain(deleted.iter().map(Uuid::to_string)).collect();
         for scope in scopes {
-            self.used().await?.delete(&scope).await?;
+            self.initialized_store().await?.delete(&scope).await?;
         }
         if deleted.is_empty() && inactive.is_empty() {
             return Ok(());
@@ -93,7 +93,7 @@ impl Sessions {
     /// Deletes uploads that no launch has used within a day, and expired sessions that exist only in the
     /// store.
     async fn sweep(&self) -> Result<(), ApiError> {
-        let scopes = self.used().await?.scopes().await?;
+        let scopes = self.initialized_store().await?.scopes().await?;
         let ((_, awaited), age) = self.raft.read(|state| (origins(state), state.clock().age));
         for scope in scopes {
             let sent = scope.strip_prefix(names::SEED).and_then(|id| dedup::v7_time(&id.parse().ok()?));

@@ -14,7 +14,7 @@ impl Sessions {
         // Catch up first. An outdated state could hand out a grant that the host has already returned through
         // another node.
         self.raft.linearize().await?;
-        let now = || self.raft.stamped(id::now()).max(self.raft.read(State::now));
+        let now = || self.raft.leader_time_or(id::now()).max(self.raft.read(State::now));
         let (reports, time) = (Reports::new(host, usage), now());
         for command in self.raft.read(|state| reports.commands(state, time)) {
             let is_from_host = matches!(command, Command::ChargeUsage(_));

@@ -58,8 +58,7 @@ pub(crate) fn extract(
 }
 
 /// Sums the charges into one line for each combination of the requested columns.
-// RENAME: summarize
-pub(crate) fn of(
+pub(crate) fn summarize(
     BillInput { bill, projects, incomplete }: BillInput,
     request: &GetBillRequest,
 ) -> Result<GetBillResponse, Rejected> {

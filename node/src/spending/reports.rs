@@ -32,7 +32,7 @@ impl Reports {
     #[must_use]
     pub fn commands(&self, state: &State, now: Millis) -> Vec<Command> {
         let reports: Vec<_> =
-            self.all.iter().filter(|report| report.is_news(state, now, self.host)).cloned().collect();
+            self.all.iter().filter(|report| report.changes_state(state, now, self.host)).cloned().collect();
         if reports.is_empty() {
             return Vec::new();
         }

@@ -22,7 +22,7 @@ use super::{Web, files, header_text};
 use crate::api::bearers::Holder;
 use crate::api::error::{ApiError, Kind};
 use crate::convert::{id, user};
-use crate::identity::admission::{ConnectionPlace, Peer};
+use crate::identity::admission::{ConnectionGuard, Peer};
 
 /// Prefix of an API token, so that people and scanners recognize one.
 const TOKEN_PREFIX: &str = "sva1.";
@@ -163,13 +163,13 @@ impl Web {
 
     /// Registers a call as if it were a connection, so that the node cancels it when the caller is removed or loses a role. The caller's
     /// identity is checked again, since it may have been revoked while a slow request body arrived.
-    pub(super) fn register_call(&self, caller: &Caller) -> Result<ConnectionPlace, Problem> {
-        let registration = self.connections.enter(Some(&caller.peer)).ok_or_else(node_is_full)?;
+    pub(super) fn register_call(&self, caller: &Caller) -> Result<ConnectionGuard, Problem> {
+        let registration = self.connections.register(Some(&caller.peer)).ok_or_else(node_is_full)?;
         self.check_still_admitted(caller).map(|()| registration)
     }
 
     /// Waits until a call must be cancelled, and returns the reason.
-    pub(super) async fn call_cancelled(&self, caller: &Caller, registration: &ConnectionPlace) -> Problem {
+    pub(super) async fn call_cancelled(&self, caller: &Caller, registration: &ConnectionGuard) -> Problem {
         tokio::select! {
             () = registration.token().cancelled() => {}
             () = sleep_until_optional(caller.until) => {}

@@ -20,7 +20,7 @@ use super::access::Caller;
 use super::reply::Problem;
 use crate::api::error::Kind;
 use crate::grpc::{HEADERS_BYTES_MAX, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, RESETS_PENDING_MAX};
-use crate::identity::admission::{ConnectionPlace, Connections, Peer};
+use crate::identity::admission::{ConnectionGuard, Connections, Peer};
 use crate::listen::preauth::PreauthSlot;
 use crate::server::tasks::TaskKind;
 
@@ -39,7 +39,7 @@ enum AuthState {
     },
     Authenticated {
         peer: Peer,
-        slot: ConnectionPlace,
+        slot: ConnectionGuard,
         until: Option<Instant>,
     },
     /// The gRPC server owns the connection, and closes it when necessary.
@@ -74,7 +74,7 @@ impl Connection {
     pub(super) fn record_activity(&self) {
         self.auth_state.send_if_modified(|auth_state| {
             let AuthState::Unauthenticated { slot, until } = auth_state else { return false };
-            slot.heard();
+            slot.record_activity();
             *until = Instant::now() + IDLE_TIMEOUT;
             true
         });
@@ -86,10 +86,10 @@ impl Connection {
         match &*self.auth_state.borrow() {
             _ if self.certified.is_some() => return Ok(()),
             AuthState::Authenticated { peer, .. } if *peer == caller.peer => return Ok(()),
-            AuthState::Unauthenticated { slot, .. } => slot.proved(),
+            AuthState::Unauthenticated { slot, .. } => slot.mark_authenticated(),
             AuthState::Authenticated { .. } | AuthState::OwnedByGrpc => {}
         }
-        let slot = connections.enter(Some(&caller.peer)).ok_or_else(node_is_full)?;
+        let slot = connections.register(Some(&caller.peer)).ok_or_else(node_is_full)?;
         let until = caller.until.map(|until| until + CLOSE_GRACE);
         self.auth_state.send_replace(AuthState::Authenticated { peer: caller.peer.clone(), slot, until });
         Ok(())
@@ -152,8 +152,8 @@ impl Web {
         let auth_state = match &certified {
             None => AuthState::Unauthenticated { slot, until: Instant::now() + IDLE_TIMEOUT },
             Some(peer) => {
-                slot.proved();
-                let Some(slot) = self.connections.enter(Some(peer)) else { return };
+                slot.mark_authenticated();
+                let Some(slot) = self.connections.register(Some(peer)) else { return };
                 AuthState::Authenticated { peer: peer.clone(), slot, until: None }
             }
         };

@@ -17,7 +17,7 @@ use super::Web;
 use super::access::Site;
 use crate::config;
 use crate::listen::accept::ACCEPT_ERROR_PAUSE;
-use crate::listen::bounds::{HANDSHAKE_TIMEOUT, HANDSHAKES};
+use crate::listen::bounds::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX};
 use crate::listen::preauth::{PreauthLimiter, PreauthSlot};
 use crate::listen::{self, Port};
 use crate::program::exit::{Code, Failure};
@@ -99,7 +99,7 @@ impl Listener {
     ) -> Result<(), Infallible> {
         let web =
             Web { site: Some(Arc::new(Site { origin: self.origin, listen: self.address, answers })), ..web };
-        let preauth = PreauthLimiter::new(HANDSHAKES);
+        let preauth = PreauthLimiter::new(HANDSHAKES_MAX);
         while let Some(accepted) = tasks.token().run_until_cancelled(self.socket.accept()).await {
             let Ok((tcp, address)) = accepted
                 .inspect_err(|error| tracing::warn!(port = "web", %error, "cannot accept a connection"))

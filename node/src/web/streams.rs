@@ -31,7 +31,7 @@ use super::reply::Problem;
 use super::{BODY_BYTES_MAX, Web, json};
 use crate::api::error::{ApiError, Kind};
 use crate::convert::id;
-use crate::identity::admission::ConnectionPlace;
+use crate::identity::admission::ConnectionGuard;
 use crate::server::tasks::TaskKind;
 
 /// The interval of heartbeats. Proxies close connections that are idle for a minute, and a missing heartbeat shows a client that a proxy
@@ -132,7 +132,7 @@ struct Stream {
     web: Web,
     caller: Caller,
     rpc: MethodDescriptor,
-    registration: ConnectionPlace,
+    registration: ConnectionGuard,
     /// Keeps the input queue open, since the call ends when the last sender is dropped.
     _input: Input,
     channel: Option<String>,

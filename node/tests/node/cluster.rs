@@ -54,7 +54,7 @@ impl Cluster {
             self.nodes.iter().position(|node| {
                 node.is_running() && {
                     let own = *node.raft().leadership().borrow();
-                    own.me && own.leader == Some(leader)
+                    own.is_leader && own.leader == Some(leader)
                 }
             })
         })

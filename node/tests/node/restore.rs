@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use stratavore_model::command::{Finalize, RemoveHost, SetNodeAddress};
-use stratavore_model::{Actor, COMMAND_VERSION, Command, Entry, HostState, Millis, NodeId, Reply};
+use stratavore_model::{Actor, NEWEST_CLUSTER_VERSION, Command, Entry, HostState, Millis, NodeId, Reply};
 use stratavore_node::program::exit::{Code, Failure};
 use stratavore_node::program::restore::{self, Request, Restored};
 use stratavore_node::server::Server;
@@ -75,7 +75,7 @@ async fn p1_p30_a_restored_node_is_another_one_and_what_was_removed_later_stays_
 }
 
 /// A version that this program does not know.
-const BEYOND: u32 = COMMAND_VERSION + 96;
+const BEYOND: u32 = NEWEST_CLUSTER_VERSION + 96;
 
 /// Announces and finalizes [`BEYOND`], in one entry.
 async fn finalized_beyond(node: &Node) {

@@ -28,8 +28,7 @@ const LEASE_RETRY: Duration = Duration::from_millis(10);
 
 /// The clock from which the leader takes the timestamp of each entry. Only the leader's time enters the state (rule P4 in
 /// docs/protocol.md).
-// RENAME: LeaderClock
-pub type Stamp = Arc<dyn Fn() -> Millis + Send + Sync>;
+pub type LeaderClock = Arc<dyn Fn() -> Millis + Send + Sync>;
 
 /// A handle to the openraft instance. Cheap to clone.
 #[derive(Clone)]
@@ -41,7 +40,7 @@ pub(crate) struct Core {
     may_lead: Arc<AtomicBool>,
     /// True once this node has been told to shut down.
     leaving: Arc<AtomicBool>,
-    stamp: Arc<RwLock<Option<Stamp>>>,
+    stamp: Arc<RwLock<Option<LeaderClock>>>,
 }
 
 /// A committed entry. The reply is absent for Raft's own blank and membership entries.
@@ -82,7 +81,7 @@ impl Core {
         self.leaving.store(true, Ordering::SeqCst);
     }
 
-    pub(crate) fn set_stamp(&self, stamp: Stamp) {
+    pub(crate) fn set_stamp(&self, stamp: LeaderClock) {
         *self.stamp.write().unwrap_or_else(PoisonError::into_inner) = Some(stamp);
     }
 
@@ -163,7 +162,7 @@ impl Core {
             // This node transferred leadership, so waiting will not help.
             ForwardReason::LeadershipTransfer => false,
             ForwardReason::NotLeader => {
-                forward.leader_id.is_none_or(|leader| leader == me) && self.current_leadership().me
+                forward.leader_id.is_none_or(|leader| leader == me) && self.current_leadership().is_leader
             }
         }
     }

@@ -62,8 +62,7 @@ pub struct Leadership {
     pub leader: Option<NodeId>,
     pub term: u64,
     /// Whether this node is the leader.
-    // RENAME: is_leader
-    pub me: bool,
+    pub is_leader: bool,
 }
 
 /// A running Raft node. Cheap to clone.
@@ -237,8 +236,7 @@ impl Handle {
     ///
     /// # Errors
     /// When the database cannot be read.
-    // RENAME: events_trimmed_upto
-    pub fn events_cut_upto(&self) -> Result<Option<EventId>, EventError> {
+    pub fn events_trimmed_upto(&self) -> Result<Option<EventId>, EventError> {
         Ok(self.shared.state.db().trimmed_upto()?)
     }
 

@@ -24,8 +24,7 @@ const READ_RETRY: Duration = Duration::from_millis(20);
 
 /// How long a confirmation counts as fresh. Without a fresh one, a node serves no secrets, opens no terminals and sends no commands to
 /// hosts.
-// RENAME: FRESHNESS_PERIOD
-pub const FRESH: Duration = Duration::from_secs(2);
+pub const FRESHNESS_PERIOD: Duration = Duration::from_secs(2);
 
 /// How often the state is confirmed in the background. This gives four attempts, of one message each, within [`FRESHNESS_PERIOD`].
 const CONFIRM_PERIOD: Duration = Duration::from_millis(500);
@@ -84,8 +83,7 @@ impl Handle {
     ///
     /// # Errors
     /// When this node does not lead, or no quorum answers within its lease.
-    // RENAME: confirm_leadership
-    pub async fn confirm_lead(&self) -> Result<u64, ReadError> {
+    pub async fn confirm_leadership(&self) -> Result<u64, ReadError> {
         let began = Instant::now();
         let index = self.shared.read_rounds.confirm().await?;
         self.shared.confirmed.advance(began);
@@ -169,7 +167,7 @@ impl Handle {
     /// Whether this node's state was confirmed within [`FRESHNESS_PERIOD`].
     #[must_use]
     pub fn is_fresh(&self) -> bool {
-        self.confirmed().is_some_and(|confirmed| confirmed.elapsed() < FRESH)
+        self.confirmed().is_some_and(|confirmed| confirmed.elapsed() < FRESHNESS_PERIOD)
     }
 
     /// Whether three maximum election timeouts have passed since the last confirmation, or since the start if there was none.

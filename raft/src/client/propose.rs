@@ -92,7 +92,7 @@ impl Handle {
         let core = &self.shared.core;
         // If this node becomes leader while the proposal waits, it must stamp the entry again: just after its start, it may not yet have
         // compared its clock with those of the other nodes.
-        let mut needs_new_stamp = !core.current_leadership().me;
+        let mut needs_new_stamp = !core.current_leadership().is_leader;
         let term_bound = entry.term.is_some();
         let mut entry = Some(entry);
         let deadline = Instant::now() + LEADER_TIMEOUT;

@@ -28,7 +28,7 @@ impl Handle {
     ) -> Result<(Applied, Option<Applied>), ProposeError> {
         let started = Instant::now();
         // Both entries get the same timestamp from the leader's clock (rule P4), because they were decided together.
-        first.at = self.stamped(first.at);
+        first.at = self.leader_time_or(first.at);
         second.at = first.at;
         let commands = [command(&first), command(&second)];
         if commands.iter().any(|command| command.bytes.len() > ENTRY_BYTES_MAX) {

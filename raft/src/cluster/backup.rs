@@ -229,7 +229,7 @@ pub(crate) fn decode_header(path: &Path, body: &[u8]) -> Result<BackupHeader, Ba
         return Err(BackupError::Newer { path: path.to_path_buf() });
     }
     let header = BackupHeader::from_pb(&header).ok_or_else(|| damaged("its header is not valid"))?;
-    if header.cluster_version > model::COMMAND_VERSION {
+    if header.cluster_version > model::NEWEST_CLUSTER_VERSION {
         return Err(BackupError::Newer { path: path.to_path_buf() });
     }
     Ok(header)

@@ -29,7 +29,7 @@ pub(crate) async fn run(shared: Weak<Shared>, election_max: Duration) {
 }
 
 async fn campaign_or_transfer(handle: &Handle, election_max: Duration) {
-    if handle.core().current_leadership().me {
+    if handle.core().current_leadership().is_leader {
         match handle.transfer_leadership(None).await {
             Ok(leader) => tracing::info!(%leader, "another node has caught up with this one and leads"),
             Err(error) => tracing::warn!(%error, "this node leads temporarily although it is not eligible"),
@@ -71,6 +71,6 @@ mod tests {
         }
         let last = propose(nodes[&2].handle(), 20..25).await;
         assert_same_state(&nodes[&2], &nodes[&3], last).await;
-        assert!(!nodes[&3].handle().may_lead() && !nodes[&3].handle().leadership().borrow().me);
+        assert!(!nodes[&3].handle().may_lead() && !nodes[&3].handle().leadership().borrow().is_leader);
     }
 }

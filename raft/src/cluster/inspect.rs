@@ -14,8 +14,7 @@ use crate::state::store::active_database;
 ///
 /// # Errors
 /// When the directory holds no state, or the state cannot be read.
-// RENAME: read_applied_state
-pub fn known(data_dir: &Path) -> Result<(State, MembershipView), OpenError> {
+pub fn read_applied_state(data_dir: &Path) -> Result<(State, MembershipView), OpenError> {
     let path = active_database(&Layout::new(data_dir))?;
     let read = || {
         let stored = StateDb::open_snapshot(&path)?;

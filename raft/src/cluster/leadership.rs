@@ -12,7 +12,7 @@ use stratavore_model as model;
 use stratavore_proto::raft as pb;
 use tokio::sync::watch;
 
-use crate::client::core::{Stamp, leads_alone};
+use crate::client::core::{LeaderClock, leads_alone};
 use crate::client::handle::{Handle, Leadership, Raft};
 use crate::error::TransferError;
 use crate::fatal::Fatal;
@@ -54,16 +54,14 @@ impl Handle {
 
     /// Sets the clock from which this node, while it leads, takes the timestamps of its own and of forwarded entries (rule P4). Without a
     /// clock, an entry keeps the time that its proposer gave it.
-    // RENAME: set_leader_clock
-    pub fn set_stamp(&self, stamp: Stamp) {
+    pub fn set_leader_clock(&self, stamp: LeaderClock) {
         self.shared.core.set_stamp(stamp);
     }
 
     /// The time by the clock that [`Self::set_leader_clock`] has set, or `own` if none is set. The leader's background tasks decide by
     /// this time.
     #[must_use]
-    // RENAME: leader_time_or
-    pub fn stamped(&self, own: Millis) -> Millis {
+    pub fn leader_time_or(&self, own: Millis) -> Millis {
         self.shared.core.clock_time().unwrap_or(own)
     }
 
@@ -74,7 +72,7 @@ impl Handle {
     /// See [`TransferError`]. The leader may still change after [`TransferError::Failed`], but not after the other errors.
     pub async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
         let now = self.shared.core.current_leadership();
-        if !now.me {
+        if !now.is_leader {
             return Err(TransferError::NotLeader { leader: now.leader });
         }
         let candidates = self.candidates(to).await?;
@@ -144,7 +142,7 @@ impl Handle {
     async fn wait_until_caught_up(&self, node: NodeId) -> bool {
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         while !self.is_caught_up(node) {
-            if Instant::now() >= deadline || !self.shared.core.current_leadership().me {
+            if Instant::now() >= deadline || !self.shared.core.current_leadership().is_leader {
                 return false;
             }
             tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
@@ -173,7 +171,7 @@ async fn wait_for_other_leader(
     leadership: &mut watch::Receiver<Leadership>,
     max_wait: Duration,
 ) -> Option<NodeId> {
-    let other = leadership.wait_for(|now| !now.me && now.leader.is_some());
+    let other = leadership.wait_for(|now| !now.is_leader && now.leader.is_some());
     tokio::time::timeout(max_wait, other).await.ok()?.ok()?.leader
 }
 
@@ -201,7 +199,7 @@ pub(crate) async fn watch_core(
             was_member = member;
             let me = core.state == ServerState::Leader && core.running_state.is_ok();
             let leader = core.current_leader.map(NodeId);
-            let now = Leadership { leader, term: core.current_term, me };
+            let now = Leadership { leader, term: core.current_term, is_leader: me };
             (now, core.running_state.as_ref().err().cloned())
         };
         leadership.send_if_modified(|before| std::mem::replace(before, now) != now);

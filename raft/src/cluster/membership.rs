@@ -116,8 +116,7 @@ impl Handle {
     ///
     /// # Errors
     /// See [`MembershipError`].
-    // RENAME: set_voters
-    pub async fn set_votes(
+    pub async fn set_voters(
         &self,
         seen: &MembershipView,
         voters: impl IntoIterator<Item = NodeId>,
@@ -138,7 +137,7 @@ impl Handle {
     #[must_use]
     pub fn progress(&self) -> Vec<MemberProgress> {
         let core = self.core();
-        if !core.current_leadership().me {
+        if !core.current_leadership().is_leader {
             return Vec::new();
         }
         let (last, matched) = (core.last_log(), core.matched());

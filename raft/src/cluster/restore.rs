@@ -46,8 +46,7 @@ pub struct RestoreParams {
     /// The current wall-clock time.
     pub at: Millis,
     /// Entries to propose, in order, once the incarnation is raised. One example is the registration of the new node.
-    // RENAME: follow_up_entries
-    pub then: Vec<Entry>,
+    pub follow_up_entries: Vec<Entry>,
 }
 
 /// What was restored.
@@ -116,7 +115,7 @@ where
         term: None,
         command: Command::RaiseIncarnation(raise),
     };
-    for entry in [raise].into_iter().chain(params.then) {
+    for entry in [raise].into_iter().chain(params.follow_up_entries) {
         propose(&handle, entry).await?;
     }
     handle.shutdown().await;

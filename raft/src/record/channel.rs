@@ -31,7 +31,7 @@ message!(Preferences as ChannelPreferences {
 });
 message!(QuietHours as QuietHours { from, until });
 message!(Progress as ChannelProgress {
-    done, sending, delivered, delivered_at: delivered_at_ms, failure, heard, answers_failure
+    done, sending, delivered, delivered_at: delivered_at_ms, failure, last_answer_id: heard, answers_failure
 });
 message!(Cursor as ChannelCursor { event, reminded: reminded_ms });
 message!(Failure as ChannelFailure { why, since: since_ms });

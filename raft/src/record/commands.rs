@@ -38,7 +38,7 @@ commands! {
     AddChannel { id, name, destination, preferences, secret_key, replace }
     RemoveChannel { owner, name }
     NoteDelivery { channel, done, sending, delivered, failure }
-    NoteListening { channel, heard, failure }
+    NoteListening { channel, last_answer_id: heard, failure }
     StopOverdue {}
     OpenQuestion { host, session, epoch, id, asked, subject }
     AnswerQuestion { id, choice, text, through }
@@ -71,7 +71,7 @@ commands! {
     FenceHost { host, host_epoch, waited_ms, runners }
     LeaseBounded { host, host_epoch, maintenance: maintenance_index }
     ConfirmReboot { host, host_epoch, waited_ms, runners }
-    ForgoList { host, waited_ms }
+    StopWaitingForHost { host, waited_ms }
     DeclareRunnerDead { runner, seen }
     DeclareHostDead { host, seen }
     DrainHost { host }

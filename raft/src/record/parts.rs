@@ -38,7 +38,7 @@ message!(model::role::Roles as Roles { global, projects });
 message!(model::Epoch as Epoch { incarnation, index });
 message!(model::EventId as EventId { incarnation, index, ordinal });
 message!(model::NodeAddresses as NodeAddresses { grpc, quic, raft, join });
-message!(model::LeaseNumbers as LeaseNumbers { ttl_ms, renew_ms, kill_grace_ms, hold_ms, hold_max_ms });
+message!(model::LeaseSettings as LeaseNumbers { ttl_ms, renew_ms, kill_grace_ms, hold_ms, hold_max_ms });
 message!(model::RunnerSpec as RunnerSpec {
     command, env, workdir, tty, slots, cpu_milli, memory_bytes, labels, host, on_disconnect, hold_ms, restart,
     rows, cols, session, no_stdin, priority, together, max_runtime_ms, god, token_limit, file, constraints,
@@ -62,7 +62,7 @@ message!(model::session::Point as Point { epoch, offset });
 message!(model::session::Summary as SessionSummary {
     activity, detail, until_ms, own_id, title, model, turns, last_sentence, input_tokens, output_tokens,
     cache_tokens, files_changed, checkpoint, checkpoint_turn, checkpoint_bytes, checkpoint_at_ms,
-    left_out, tree, port, problem, apart, closed, attached, task
+    left_out, tree, port, problem, has_side_data: apart, closed, attached, task
 });
 message!(model::Exit as Exit {
     code, signal, reason, core_dumped, oom_killed, user_cpu_ms, system_cpu_ms, max_rss_bytes, leftovers, detail

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use model::command::{
     AdoptRunner, Assign, ChangeCa, ConfirmReboot, CordonHost, CreateToken, CutKeys, DeclareHostDead,
-    DeclareRunnerDead, DrainHost, DropHistory, EventRetention, FenceHost, Finalize, ForgoList, HostConnect,
+    DeclareRunnerDead, DrainHost, DropHistory, EventRetention, FenceHost, Finalize, StopWaitingForHost, HostConnect,
     HostReachable, HostUnreachable, InitCluster, Joiner, Kill, LabelHost, Launch, LeaseBounded, NodeNote,
     NoteForgotten, NoteHistory, NoteNode, Observation, Placement, RaiseIncarnation, RedeemToken, RegisterKey,
     RemoveHost, RemoveNode, Report, ReserveNode, ResetClock, Restart, RevokeToken, Selector, SetMaintenance,
@@ -112,7 +112,7 @@ fn addresses() -> model::NodeAddresses {
 }
 
 fn cluster_commands() -> Vec<Command> {
-    let lease = model::LeaseNumbers { ttl_ms: 1, renew_ms: 2, kill_grace_ms: 3, hold_ms: 4, hold_max_ms: 5 };
+    let lease = model::LeaseSettings { ttl_ms: 1, renew_ms: 2, kill_grace_ms: 3, hold_ms: 4, hold_max_ms: 5 };
     vec![
         Command::InitCluster(Box::new(InitCluster {
             cluster: "0123456789abcdef".parse().unwrap(),
@@ -249,7 +249,7 @@ fn fence_commands() -> Vec<Command> {
         }),
         Command::LeaseBounded(LeaseBounded { host: host(), host_epoch: EPOCH, maintenance: 8 }),
         Command::ConfirmReboot(ConfirmReboot { host: host(), host_epoch: later, waited_ms: 6, runners }),
-        Command::ForgoList(ForgoList { host: host(), waited_ms: 7 }),
+        Command::StopWaitingForHost(StopWaitingForHost { host: host(), waited_ms: 7 }),
         Command::DeclareRunnerDead(DeclareRunnerDead { runner: "r".into(), seen: None }),
         Command::DeclareHostDead(DeclareHostDead { host: "h".into(), seen: Some(EPOCH) }),
         Command::DrainHost(DrainHost { host: "h".into() }),
@@ -322,7 +322,7 @@ fn host_row() -> model::HostRecord {
         unlisted: true,
         draining: true,
         cloned: true,
-        strangers: 11,
+        unknown_runners: 11,
         resources: [("gpu".into(), 4)].into(),
         taints: vec!["gpu".into()],
         memory_pressure: true,
@@ -359,7 +359,7 @@ fn small_rows() -> Vec<Row> {
             id: "0123456789abcdef".parse().unwrap(),
             incarnation: model::Incarnation { n: 2, nonce: [1; 16] },
             created_at: Millis(1),
-            lease: model::LeaseNumbers::default(),
+            lease: model::LeaseSettings::default(),
             ca_cert_der: vec![1],
             ca_key_der: model::SecretBytes::new(vec![2]),
             version: 3,

@@ -50,7 +50,7 @@ message!(model::schedule::ScheduleRecord as ScheduleRow {
 message!(model::inbox::QuestionRecord as QuestionRow {
     id, session, session_name, runner, epoch, host, project, started_by, asked, asked_at: asked_at_ms, answer, closed
 });
-message!(model::inbox::Asked as Asked { kind, tool, text, truncated, choices, hidden });
+message!(model::inbox::QuestionContent as Asked { kind, tool, text, truncated, choices, hidden });
 message!(model::inbox::Answer as QuestionAnswer { choice, text, by, through, at: at_ms });
 message!(model::inbox::Closed as QuestionClosed { because, at: at_ms });
 message!(model::inbox::PolicyRecord as PolicyRow {
@@ -64,7 +64,7 @@ message!(model::ProjectRecord as ProjectRow {
 message!(model::HostRecord as HostRow {
     id, name, state, labels, slots, cpu_milli, memory_bytes, features, fence, boot_id, previous_boot_id, host_epoch,
     connection, gateway, cordoned, spki, joined_at: joined_at_ms, since: since_ms, agent_version, fenced, covered,
-    rebooted, lease, unlisted, draining, cloned, strangers, resources, taints, memory_pressure
+    rebooted, lease, unlisted, draining, cloned, unknown_runners: strangers, resources, taints, memory_pressure
 });
 message!(model::HostLease as HostLease { ttl_ms, bound, widened_ms });
 message!(model::Reboot as Reboot { old, at });
@@ -76,17 +76,18 @@ message!(model::RunnerRecord as RunnerRow {
     stop_request_id, restarts, settled, on_disconnect, hold_ms, retry, launched_in, earlier, marks
 });
 message!(model::Retry as Retry {
-    attempts, not_before: not_before_ms, placed_at: placed_at_ms, last, setbacks
+    attempts, not_before: not_before_ms, placed_at: placed_at_ms, last, involuntary_restarts: setbacks
 });
 message!(model::parking::Parked as Parked { reason, room_for, request });
 message!(model::EarlierBoot as EarlierBoot { host_epoch, widened_ms });
 message!(model::LastStart as LastStart { epoch, host, exit });
 
 message!(model::SessionRecord as SessionRow {
-    id, name, project, spec, created_by, runner, joint, wish, summary, created_at: created_at_ms,
+    id, name, project, spec, created_by, runner, resume_point: joint, requested_host: wish, summary,
+    created_at: created_at_ms,
     active_at: active_at_ms, losses: losses_ms, deleted
 });
-message!(model::session::Joint as Joint { epoch, host, after, at: at_ms });
+message!(model::session::ResumePoint as Joint { epoch, host, after, at: at_ms });
 message!(model::SecretRecord as SecretRow { holder, name, secret_value, set_at: set_at_ms });
 message!(model::TokenRecord as TokenRow {
     id, role, secret_sha256, labels, created_at: created_at_ms, expires_at: expires_at_ms, created_by, state, roles

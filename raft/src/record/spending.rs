@@ -39,7 +39,7 @@ message!(spending::Grant as BudgetGrant { budget, opened, left });
 message!(spending::Window as BudgetWindow { since: since_ms, until: until_ms });
 message!(spending::LimitWindow as LimitWindow { name, percent_left, resets_at: resets_at_ms });
 message!(spending::Total as UsageTotal { reading, age_ms });
-message!(spending::Ask as GrantAsk { revision, running, next });
+message!(spending::GrantRequest as GrantAsk { revision, running, next });
 message!(spending::UsageReport as UsageReport {
     session, epoch, project, account, totals, unproxied, ask, limits, closed
 });

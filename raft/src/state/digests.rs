@@ -115,8 +115,7 @@ pub struct DigestReport {
     /// Nodes whose digest differs from the majority's. Each must be quarantined.
     pub differ: BTreeSet<NodeId>,
     /// Nodes that did not answer, or have no digest for that index.
-    // RENAME: without_digest
-    pub silent: BTreeSet<NodeId>,
+    pub without_digest: BTreeSet<NodeId>,
     /// Whether digests differ although no majority agrees. This only raises an alarm.
     pub disputed: bool,
 }
@@ -145,7 +144,7 @@ fn evaluate(
         majority,
         agree: nodes_matching(true).collect(),
         differ: nodes_matching(false).collect(),
-        silent: answers.iter().filter(|(_, digest)| digest.is_none()).map(|(node, _)| *node).collect(),
+        without_digest: answers.iter().filter(|(_, digest)| digest.is_none()).map(|(node, _)| *node).collect(),
         disputed: majority.is_none() && distinct.len() > 1,
     }
 }
@@ -226,7 +225,7 @@ mod tests {
         let report = evaluate(32, &voters, &answers(&[(1, Some(7)), (2, None), (3, Some(8)), (4, Some(7))]));
         assert_eq!(report.majority, None);
         assert!(report.disputed && report.differ.is_empty());
-        assert_eq!(report.silent, nodes(&[2]));
+        assert_eq!(report.without_digest, nodes(&[2]));
 
         let report = evaluate(32, &voters, &answers(&[(1, Some(7)), (2, None), (3, None)]));
         assert!(!report.disputed, "one answer is no dispute");

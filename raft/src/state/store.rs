@@ -41,8 +41,7 @@ pub struct AppliedBatch {
     pub events: Vec<Arc<RecordedEvent>>,
     /// Whether a snapshot replaced the whole state. The lists are then empty, and the subscriber must read the state again (rule P16 in
     /// docs/protocol.md).
-    // RENAME: state_replaced
-    pub jumped: bool,
+    pub state_replaced: bool,
 }
 
 /// The state in memory, with its log position and Raft membership.
@@ -290,7 +289,7 @@ impl StateStore {
         self.inner.replies.applied(index, []);
         drop(self.inner.changes.send(Arc::new(AppliedBatch {
             index,
-            jumped: true,
+            state_replaced: true,
             ..AppliedBatch::default()
         })));
     }

@@ -98,7 +98,7 @@ async fn only_the_leader_may_propose_system_entries() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p4_the_leader_stamps_forwarded_entries() {
     let nodes = cluster().await;
-    nodes[&1].handle().set_stamp(Arc::new(|| model::Millis(777_000)));
+    nodes[&1].handle().set_leader_clock(Arc::new(|| model::Millis(777_000)));
     let mut future_entry = project(901);
     future_entry.at = model::Millis(999_999_999);
     nodes[&3].handle().propose(future_entry).await.unwrap();
@@ -108,7 +108,7 @@ async fn p4_the_leader_stamps_forwarded_entries() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p4_the_leader_stamps_the_parts_of_a_forwarded_batch() {
     let nodes = cluster().await;
-    nodes[&1].handle().set_stamp(Arc::new(|| model::Millis(777_000)));
+    nodes[&1].handle().set_leader_clock(Arc::new(|| model::Millis(777_000)));
     let mut part = project(905);
     part.at = model::Millis(999_999_999);
     let batch = entry(model::Actor::System, model::Command::Batch(vec![part]));
@@ -121,7 +121,7 @@ async fn p4_the_leader_stamps_the_parts_of_a_forwarded_batch() {
 async fn p4_term_bound_entries_keep_their_time_and_speculative_pairs_are_stamped() {
     let nodes = cluster().await;
     let leader = nodes[&1].handle();
-    leader.set_stamp(Arc::new(|| model::Millis(777_000)));
+    leader.set_leader_clock(Arc::new(|| model::Millis(777_000)));
     let (mut decided, term) = (project(902), leader.metrics().term);
     (decided.term, decided.at) = (Some(term), model::Millis(778_000));
     leader.propose(decided).await.unwrap();
@@ -142,8 +142,8 @@ async fn p4_a_proposal_that_waited_for_an_election_gets_the_new_leaders_time() {
     for id in [2, 3] {
         let leadership = nodes[&id].handle().leadership();
         // Simulates a clock that is wrong at first, and is corrected by the time the node leads.
-        let stamp = move || model::Millis(if leadership.borrow().me { 777_000 } else { 999_999_999 });
-        nodes[&id].handle().set_stamp(Arc::new(stamp));
+        let stamp = move || model::Millis(if leadership.borrow().is_leader { 777_000 } else { 999_999_999 });
+        nodes[&id].handle().set_leader_clock(Arc::new(stamp));
     }
     nodes.get_mut(&1).unwrap().stop().await;
     let waiting = [2_u64, 3].map(|id| {
@@ -181,11 +181,11 @@ async fn reads_through_any_node_see_every_write_that_came_before() {
 async fn p5_only_the_leader_can_confirm_its_leadership() {
     let nodes = cluster().await;
     let index = propose(nodes[&1].handle(), 3100..3101).await;
-    assert!(nodes[&1].handle().confirm_lead().await.unwrap() >= index);
+    assert!(nodes[&1].handle().confirm_leadership().await.unwrap() >= index);
     let follower = nodes[&2].handle();
     follower.linearize().await.unwrap();
     // The read succeeded through node 1, but that does not make this node the leader.
-    let refused = follower.confirm_lead().await.unwrap_err();
+    let refused = follower.confirm_leadership().await.unwrap_err();
     assert!(matches!(refused, ReadError::NotLeader { leader: Some(NodeId(1)) }), "{refused}");
 }
 

@@ -100,13 +100,13 @@ async fn p21_a_dead_voter_is_replaced_in_one_joint_change() {
     let leader = nodes[&1].handle();
     let seen = leader.membership();
     let votes = [1, 2, 4].map(NodeId);
-    let early = leader.set_votes(&seen, votes).await.unwrap_err();
+    let early = leader.set_voters(&seen, votes).await.unwrap_err();
     assert!(matches!(early, MembershipError::Conflict(_)), "not a learner yet: {early}");
     leader.add_learner(&seen, NodeId(4), fourth.address.to_string()).await.unwrap();
     wait_until_caught_up(&nodes[&1], 4).await;
-    assert!(leader.set_votes(&seen, votes).await.is_err(), "an old view is refused");
+    assert!(leader.set_voters(&seen, votes).await.is_err(), "an old view is refused");
     let seen = leader.membership();
-    leader.set_votes(&seen, votes).await.unwrap();
+    leader.set_voters(&seen, votes).await.unwrap();
     leader.remove_learner(&leader.membership(), NodeId(3)).await.unwrap();
     let now = leader.membership();
     assert_eq!(now.voters().collect::<Vec<_>>(), [1, 2, 4].map(NodeId));
@@ -134,7 +134,7 @@ async fn a_removed_node_notices_and_the_others_continue() {
     assert!(matches!(voter, MembershipError::Conflict(_)), "it has a vote: {voter}");
     let mut removed = nodes[&2].handle().removed();
     assert!(!*removed.borrow());
-    leader.set_votes(&leader.membership(), [1, 3].map(NodeId)).await.unwrap();
+    leader.set_voters(&leader.membership(), [1, 3].map(NodeId)).await.unwrap();
     assert!(!*removed.borrow(), "without a vote it is a member still");
     leader.remove_learner(&leader.membership(), NodeId(2)).await.unwrap();
     tokio::time::timeout(TIMEOUT, removed.wait_for(|removed| *removed)).await.expect("it notices").unwrap();

@@ -289,7 +289,7 @@ fn init() -> model::Command {
     model::Command::InitCluster(Box::new(model::command::InitCluster {
         cluster: identity().cluster_id,
         nonce: [1; 16],
-        lease: model::LeaseNumbers::default(),
+        lease: model::LeaseSettings::default(),
         ca_cert_der: Vec::new(),
         ca_key_der: model::SecretBytes::new(vec![1]),
         node: model::NodeId(1),
@@ -298,8 +298,8 @@ fn init() -> model::Command {
         node_version: String::new(),
         admin: "admin".parse().unwrap(),
         admin_spki: [2; 32],
-        version: model::COMMAND_VERSION,
-        node_max_version: model::COMMAND_VERSION,
+        version: model::NEWEST_CLUSTER_VERSION,
+        node_max_version: model::NEWEST_CLUSTER_VERSION,
     }))
 }
 
@@ -355,7 +355,7 @@ async fn state_and_snapshot_survive_reopening() {
     let mut changes = other_stores.state.changes();
     follower.install_snapshot(&current.meta, current.snapshot).await.unwrap();
     assert_eq!(summarize(&other_stores), at_snapshot);
-    assert!(changes.recv().await.unwrap().jumped);
+    assert!(changes.recv().await.unwrap().state_replaced);
     apply(&mut follower, sample_log(30).split_off(21)).await.unwrap();
     assert_eq!(summarize(&other_stores), after);
     drop((follower, other_stores));

@@ -147,7 +147,7 @@ fn init() -> model::Command {
     model::Command::InitCluster(Box::new(model::command::InitCluster {
         cluster: identity().cluster_id,
         nonce: [1; 16],
-        lease: model::LeaseNumbers::default(),
+        lease: model::LeaseSettings::default(),
         ca_cert_der: Vec::new(),
         ca_key_der: model::SecretBytes::new(vec![1]),
         node: NodeId(1),
@@ -156,8 +156,8 @@ fn init() -> model::Command {
         node_version: String::new(),
         admin: "admin".parse().unwrap(),
         admin_spki: [2; 32],
-        version: model::COMMAND_VERSION,
-        node_max_version: model::COMMAND_VERSION,
+        version: model::NEWEST_CLUSTER_VERSION,
+        node_max_version: model::NEWEST_CLUSTER_VERSION,
     }))
 }
 
@@ -231,7 +231,7 @@ pub(crate) async fn cluster_with(timings: RaftTimings) -> BTreeMap<u64, Node> {
         assert!(leader.add_learner(&seen, NodeId(9), "127.0.0.1:1".into()).await.is_err());
     }
     let seen = leader.membership();
-    leader.set_votes(&seen, [1, 2, 3].map(NodeId)).await.unwrap();
+    leader.set_voters(&seen, [1, 2, 3].map(NodeId)).await.unwrap();
     assert_eq!(leader.membership().voters().count(), 3);
     // Two of three nodes are enough to commit, so on a busy machine the third may have applied nothing yet.
     let last = *leader.applied().borrow();
@@ -277,7 +277,7 @@ async fn a_leader_with_a_stuck_disk_still_commits_through_its_followers() {
     propose(leader, 10..30).await;
     leader.linearize().await.unwrap();
     let last = propose(nodes[&2].handle(), 30..40).await;
-    assert!(leader.leadership().borrow().me, "it leads all the while");
+    assert!(leader.leadership().borrow().is_leader, "it leads all the while");
     drop(stuck);
     assert_same_state(&nodes[&1], &nodes[&3], last).await;
 }
@@ -301,7 +301,7 @@ async fn a_new_node_catches_up_by_snapshot_and_keeps_it_after_a_restart() {
     leader.add_learner(&seen, NodeId(2), second.address.to_string()).await.unwrap();
     let last = propose(leader, 50..60).await;
     assert_same_state(&first, &second, last).await;
-    assert!(changes.recv().await.unwrap().jumped, "it began with a snapshot");
+    assert!(changes.recv().await.unwrap().state_replaced, "it began with a snapshot");
 
     let digest = second.handle().digest();
     second.stop().await;

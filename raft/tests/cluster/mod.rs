@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use stratavore_model::command::{CreateProject, InitCluster, SetQuota};
 use stratavore_model::{
-    Actor, ClusterId, Command, Entry, LeaseNumbers, Millis, NodeAddresses, NodeId, SecretBytes,
+    Actor, ClusterId, Command, Entry, LeaseSettings, Millis, NodeAddresses, NodeId, SecretBytes,
 };
 use stratavore_raft::{BootstrapParams, Handle, OpenError, OpenParams, RaftServer, RaftTimings};
 
@@ -34,7 +34,7 @@ pub(crate) fn init_cluster() -> Entry {
         Command::InitCluster(Box::new(InitCluster {
             cluster: cluster_id(),
             nonce: [7; 16],
-            lease: LeaseNumbers::default(),
+            lease: LeaseSettings::default(),
             ca_cert_der: vec![1; 300],
             ca_key_der: SecretBytes::new(vec![2; 100]),
             node: NODE,
@@ -43,8 +43,8 @@ pub(crate) fn init_cluster() -> Entry {
             node_version: "0.1.0".into(),
             admin: "admin".parse().expect("a valid fixture"),
             admin_spki: [4; 32],
-            version: stratavore_model::COMMAND_VERSION,
-            node_max_version: stratavore_model::COMMAND_VERSION,
+            version: stratavore_model::NEWEST_CLUSTER_VERSION,
+            node_max_version: stratavore_model::NEWEST_CLUSTER_VERSION,
         })),
     )
 }

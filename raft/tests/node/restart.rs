@@ -109,7 +109,7 @@ async fn watchers_see_what_a_batch_touched() {
     let dir = tempfile::tempdir().unwrap();
     let handle = create_and_open(dir.path()).await;
     let leadership = *handle.leadership().borrow();
-    assert_eq!((leadership.leader, leadership.me), (Some(NODE), true));
+    assert_eq!((leadership.leader, leadership.is_leader), (Some(NODE), true));
     assert_eq!(handle.metrics().role, Role::Leader);
     propose_ok(&handle, create_project("p0")).await;
 
@@ -123,7 +123,7 @@ async fn watchers_see_what_a_batch_touched() {
         }
     };
     assert_eq!(batch.runners, [runner]);
-    assert!(!batch.jumped);
+    assert!(!batch.state_replaced);
     assert!(batch.events.iter().all(|event| event.id.index == applied.index));
     assert!(*handle.applied().borrow() >= applied.index);
     assert!(handle.linearize().await.unwrap() >= applied.index);
@@ -222,7 +222,7 @@ async fn p16_trimmed_events_are_gone_and_a_late_reader_is_told() {
         Err(EventError::Trimmed { oldest: reported }) => assert_eq!(reported, oldest),
         other => panic!("{other:?}"),
     }
-    let cut = handle.events_cut_upto().unwrap().unwrap();
+    let cut = handle.events_trimmed_upto().unwrap().unwrap();
     assert_eq!(handle.events_after(Some(cut), 1).unwrap()[0].id, oldest);
     for (upto, newest) in
         [(cut, Some(cut)), (oldest.previous(), Some(cut)), (oldest, Some(oldest)), (first, None)]
@@ -251,7 +251,7 @@ fn all_events(handle: &stratavore_raft::Handle) -> Vec<EventId> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p22_a_program_older_than_the_cluster_version_refuses_to_open() {
     let dir = tempfile::tempdir().unwrap();
-    let newer = stratavore_model::COMMAND_VERSION + 1;
+    let newer = stratavore_model::NEWEST_CLUSTER_VERSION + 1;
     let mut params = cluster::bootstrap_params();
     let Command::InitCluster(init) = &mut params.first.command else { panic!("not the first entry") };
     (init.version, init.node_max_version) = (newer, newer);

@@ -20,7 +20,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use serde_json::Value;
 
-use crate::Order;
+use crate::ChatCommand;
 use crate::dialogue::{Dialogue, Effect, Part};
 use crate::questions::asker::Asker;
 use crate::{Activity, Mode, Start, Status, TranscriptEntry, files, readable, status};
@@ -215,14 +215,14 @@ impl Driver<'_> {
         }
     }
 
-    fn on_chat_command(&mut self, command: serde_json::Result<Order>) {
+    fn on_chat_command(&mut self, command: serde_json::Result<ChatCommand>) {
         match command {
-            Ok(Order::Say(message)) => self.user_input.queued.push_back(message),
-            Ok(Order::Cancel) if self.has_sent_message && !self.ready => {
+            Ok(ChatCommand::Say(message)) => self.user_input.queued.push_back(message),
+            Ok(ChatCommand::Cancel) if self.has_sent_message && !self.ready => {
                 self.cancelled = true;
                 self.step_dialogue(|dialogue| dialogue.interrupt());
             }
-            Ok(Order::Cancel) => {}
+            Ok(ChatCommand::Cancel) => {}
             Err(_) => {
                 print(self.start, TranscriptEntry::note("A message has arrived incomplete, and is dropped."))
             }
@@ -230,7 +230,7 @@ impl Driver<'_> {
     }
 
     fn on_input_line(&mut self, line: String) {
-        if let Some(command) = Order::read(&line) {
+        if let Some(command) = ChatCommand::read(&line) {
             return self.on_chat_command(command);
         }
         let Some(answer) = self.questions.front_mut().and_then(|question| question.take_typed_answer(&line))

@@ -104,8 +104,7 @@ impl Stat {
 
 /// Describes each of `pids` that is still alive as `PID NAME`.
 #[must_use]
-// RENAME: describe_living
-pub fn named(pids: &[i32]) -> Vec<String> {
+pub fn describe_living(pids: &[i32]) -> Vec<String> {
     let living = |pid: &i32| Stat::read(*pid).filter(Stat::alive).map(|stat| format!("{pid} {}", stat.name));
     pids.iter().filter_map(living).collect()
 }

@@ -14,7 +14,7 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
 use rustix::process::Pid;
 
-use super::ended::{Ended, WaitResult};
+use super::ended::{ProcessExit, WaitResult};
 
 /// Which side of a fork this is.
 #[derive(Debug)]
@@ -189,7 +189,7 @@ fn wait_with(options: i32) -> WaitResult {
             (libc::wait4(-1, &raw mut status, options, &raw mut usage), usage)
         };
         if let Some(pid) = valid_pid(pid) {
-            let ended = Ended {
+            let ended = ProcessExit {
                 status,
                 user_us: micros(usage.ru_utime),
                 system_us: micros(usage.ru_stime),

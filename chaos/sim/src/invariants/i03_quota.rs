@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use stratavore_model::{Command, ProjectName, REVISED_SINCE, RunnerRecord, State};
+use stratavore_model::{Command, ProjectName, VERSION_6, RunnerRecord, State};
 
 use super::super::world::World;
 use super::{Found, Step};
@@ -20,7 +20,7 @@ pub(super) fn check(world: &World, step: &Step<'_>, found: &mut Found) {
         return;
     }
     let after = &world.log.mirror;
-    let places = matches!(step.entry.command, Command::Assign(_)) && after.is_at(REVISED_SINCE);
+    let places = matches!(step.entry.command, Command::Assign(_)) && after.is_at(VERSION_6);
     for project in after.projects() {
         let (name, max) = (&project.name, project.max_runners);
         let (was, is) = (step.before.admitted(name), after.admitted(name));

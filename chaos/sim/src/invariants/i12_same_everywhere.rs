@@ -17,6 +17,6 @@ pub(crate) fn holds(expected: Option<[u8; 32]>, state: &mut State) -> bool {
 
 /// Settled, as nodes do after every batch; otherwise everything that ever changed is hashed again each time.
 fn digest(state: &mut State) -> [u8; 32] {
-    state.settle_digest();
+    state.flush_digest();
     state.digest()
 }

@@ -1,13 +1,13 @@
 //! I15: every event chains from the previous link, and the state has the last link.
 
 use super::{Found, Step};
-use stratavore_model::{BEGINNING, State};
+use stratavore_model::{CHAIN_START, State};
 
 pub(super) fn check(step: &Step<'_>, after: &State, found: &mut Found) {
     if after.audit_head().is_none() {
         return;
     }
-    let mut head = step.before.audit_head().unwrap_or(BEGINNING);
+    let mut head = step.before.audit_head().unwrap_or(CHAIN_START);
     for event in &step.outcome.events {
         if event.link != Some(event.link_after(&head)) {
             return found.push(("I15", format!("event {} does not follow the one before it", event.id)));

@@ -2,7 +2,7 @@
 
 use stratavore_model::command::Observation;
 use stratavore_model::{
-    Command, OnDisconnect, REVISED_SINCE, Reply, RestartPolicy, RunnerId, RunnerRecord, RunnerState, Want,
+    Command, OnDisconnect, VERSION_6, Reply, RestartPolicy, RunnerId, RunnerRecord, RunnerState, Want,
 };
 
 use super::super::world::World;
@@ -27,7 +27,7 @@ const NOT_ITS_OWN: [&str; 13] = [
 
 pub(super) fn check(world: &World, step: &Step<'_>, pair: &Pair<'_>, found: &mut Found) {
     let (Some(before), Some(after)) = (pair.before, pair.after) else { return };
-    if !step.before.is_at(REVISED_SINCE) {
+    if !step.before.is_at(VERSION_6) {
         return;
     }
     if let Some(why) = has_stopped_for_good(world, before, after) {

@@ -2,7 +2,7 @@
 //! remedy has to work.
 
 use stratavore_model::query::{resolve_host, resolve_runner};
-use stratavore_model::{Command, HostState, REVISED_SINCE, Reply, RunnerState, State};
+use stratavore_model::{Command, HostState, VERSION_6, Reply, RunnerState, State};
 
 use super::super::world::World;
 use super::p04_time::STAMP_AHEAD_MS;
@@ -11,7 +11,7 @@ use super::{Found, Step};
 pub(super) fn check(step: &Step<'_>, after: &State, found: &mut Found) {
     // An answer that is only repeated has no events.
     let repeated = step.outcome.events.is_empty();
-    if repeated || step.outcome.reply.rejected().is_some() || !step.before.is_at(REVISED_SINCE) {
+    if repeated || step.outcome.reply.rejected().is_some() || !step.before.is_at(VERSION_6) {
         return;
     }
     if let Some(what) = undone(step, after) {

@@ -144,7 +144,7 @@ fn forget_request(entry: &mut Entry, at: LogPosition) {
 
 fn is_forgotten(state: &State, entry: &Entry) -> bool {
     let Some(known) = entry.request_id.and_then(|id| state.dedup(&entry.actor, id)) else { return false };
-    let newer = |row: &Row| matches!(row, Row::Dedup(other) if other.ordered_by() > known.ordered_by());
+    let newer = |row: &Row| matches!(row, Row::Dedup(other) if other.sort_time() > known.sort_time());
     state.rows().filter(newer).count() >= REMEMBERED
 }
 

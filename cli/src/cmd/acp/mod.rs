@@ -191,7 +191,7 @@ impl Server<'_> {
     async fn new_session(&self, request: NewSessionRequest) -> Result<Value> {
         check_cwd(&request.cwd)?;
         if !request.mcp_servers.is_empty() {
-            crate::view::tell(
+            crate::view::print_message(
                 "the editor's MCP servers are on this machine, so the session does not get them",
             );
         }

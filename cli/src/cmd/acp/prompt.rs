@@ -8,7 +8,7 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use agent_client_protocol_schema::v1::{AvailableCommand, StopReason};
-use stratavore_adapter::Order;
+use stratavore_adapter::ChatCommand;
 use stratavore_proto::v1::tunnel_open::Purpose;
 use stratavore_proto::v1::{GetRunnerResponse, RunnerState, Session};
 
@@ -161,7 +161,7 @@ impl Prompt<'_> {
         if is_cancelled && progress.cancelled_at.is_none_or(|at| at.elapsed() > CANCEL_INTERVAL) {
             (turn.may_be_uncounted, progress.cancelled_at) = (true, Some(Instant::now()));
             // A session that is not running yet gets the cancellation at the next attempt.
-            Box::pin(chat::send_order(app, session, &Order::Cancel)).await.ok();
+            Box::pin(chat::send_order(app, session, &ChatCommand::Cancel)).await.ok();
         }
         Ok(false)
     }
@@ -184,14 +184,14 @@ impl Prompt<'_> {
 
     async fn pull(&mut self, branch: Option<&str>) -> Result<StopReason> {
         let args = pull::PullArgs::of(self.session, branch);
-        self.view.note(&Box::pin(pull::bring(self.app, &self.view.cwd, args)).await?.0);
+        self.view.note(&Box::pin(pull::pull_session(self.app, &self.view.cwd, args)).await?.0);
         Ok(StopReason::EndTurn)
     }
 
     async fn diff(&mut self) -> Result<StopReason> {
         let session = session::get(self.app, self.session).await?;
         if session.live
-            && Box::pin(tunnel::order(self.app, &session, Purpose::Checkpoint(true))).await.is_err()
+            && Box::pin(tunnel::run_on_host(self.app, &session, Purpose::Checkpoint(true))).await.is_err()
         {
             self.view.note("its host cannot store the present files, so these are from its last checkpoint");
         }

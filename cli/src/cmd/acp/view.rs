@@ -20,7 +20,7 @@ use crate::app::App;
 use crate::errors::Result;
 use crate::filter::one_line;
 use crate::session::store::Store;
-use crate::session::tree::Scratch;
+use crate::session::tree::TempVault;
 
 /// At most this many changed files are listed by name because their diff cannot be shown.
 const NAMES_ONLY_MAX: usize = 100;
@@ -41,7 +41,7 @@ pub(super) struct View {
     shown: Option<Checkpoint>,
     newest: Option<Checkpoint>,
     /// The local copy of the checkpoints. It is kept so that each turn fetches only new data.
-    scratch: Option<Scratch>,
+    scratch: Option<TempVault>,
 }
 
 /// The ACP kind of a tool call, derived from the tool name at the start of its title.
@@ -163,12 +163,12 @@ impl View {
         let scratch = match self.scratch.take() {
             Some(scratch) => scratch,
             // If the editor's directory is a clone of the same repository, reuse its git objects instead of fetching them.
-            None => Scratch::new().inspect(|new| drop(new.vault.borrow_from(&self.cwd)))?,
+            None => TempVault::new().inspect(|new| drop(new.vault.borrow_from(&self.cwd)))?,
         };
         scratch.fetch(app, session, &from).await?;
         scratch.fetch(app, session, &to).await?;
         let newest = to.clone();
-        let files = scratch.work("compare the checkpoints", move |vault, _| vault.texts(&from, &to)).await?;
+        let files = scratch.run_blocking("compare the checkpoints", move |vault, _| vault.texts(&from, &to)).await?;
         (self.shown, self.scratch) = (Some(newest), Some(scratch));
         self.send(SessionUpdate::ToolCall(diffs(&self.cwd, files)));
         Ok(true)

@@ -49,7 +49,7 @@ pub(crate) struct AttachArgs {
     #[arg(long)]
     pub(crate) steal: bool,
     /// Keys that detach, e.g. ctrl-p,ctrl-q (default: ctrl-],d).
-    #[arg(long, value_name = "KEYS", env = value::variable("STRATAVORE_DETACH_KEYS"), hide_env_values = true)]
+    #[arg(long, value_name = "KEYS", env = value::env_unless_empty("STRATAVORE_DETACH_KEYS"), hide_env_values = true)]
     pub(crate) detach_keys: Option<String>,
     /// Without a terminal: from the first byte instead of from now.
     #[arg(long)]
@@ -142,7 +142,7 @@ async fn only_or_newest(app: &App) -> Result<String> {
             .next("stratavore PROJECT launches one; stratavore projects lists them"));
     };
     if live.len() > 1 {
-        view::tell(&format!("{} runners are live; this is the newest, {}", live.len(), newest.name));
+        view::print_message(&format!("{} runners are live; this is the newest, {}", live.len(), newest.name));
     }
     Ok(newest.name.clone())
 }
@@ -158,7 +158,7 @@ async fn attach_across_restarts(
     if !options.raw {
         // Errors are ignored here, because the attach call reports them.
         let request = || GetRunnerRequest { runner: name.clone(), read: Some(ReadOptions { stale: true }) };
-        let lookup = app.client()?.once(async |channel| client::runners(channel).get_runner(request()).await);
+        let lookup = app.client()?.attempt_once(async |channel| client::runners(channel).get_runner(request()).await);
         let runner = Box::pin(tokio::time::timeout(LOOKUP_TIMEOUT, lookup))
             .await
             .ok()
@@ -174,7 +174,7 @@ async fn attach_across_restarts(
         let (end, epoch) = match attach_to_start(app, &options, detach_keys, greet).await {
             Err(failure) if failure.reason() == "no_terminal" && !options.raw => {
                 let waiting = describe::get(app, &name).await?.runner.unwrap_or_default();
-                if !next_start::waits(&waiting) {
+                if !next_start::is_waiting_for_restart(&waiting) {
                     return Err(failure);
                 }
                 // The command ended before we could attach, so print its output from the log.
@@ -186,7 +186,7 @@ async fn attach_across_restarts(
             Err(failure) => return Err(failure),
             Ok((End::Detached, _)) => {
                 if !options.raw {
-                    view::tell(&format!("detached from {name}; it goes on. next: stratavore attach {name}"));
+                    view::print_message(&format!("detached from {name}; it goes on. next: stratavore attach {name}"));
                 }
                 return OK;
             }
@@ -199,7 +199,7 @@ async fn attach_across_restarts(
                 let runner = describe::get(app, &name).await?.runner.unwrap_or_default();
                 match runner.exit.clone() {
                     Some(exit) if view::runner::is_ended(&runner) => (EndedStart { exit, runner }, epoch),
-                    _ if next_start::waits(&runner)
+                    _ if next_start::is_waiting_for_restart(&runner)
                         || (next_start::has_session(&runner) && runner.epoch != epoch) =>
                     {
                         (EndedStart { exit: Exit::default(), runner }, epoch)
@@ -208,19 +208,19 @@ async fn attach_across_restarts(
                 }
             }
         };
-        if options.raw || !(next_start::waits(&end.runner) || next_start::may_follow(&end.runner, &end.exit))
+        if options.raw || !(next_start::is_waiting_for_restart(&end.runner) || next_start::may_follow(&end.runner, &end.exit))
         {
             return report_exit(&name, &end.runner, &end.exit);
         }
-        match next_start::after(app, &end.runner.id, epoch).await? {
+        match next_start::wait_for_start_after(app, &end.runner.id, epoch).await? {
             NextStart::Over(runner) => {
                 if runner.epoch.is_some() && runner.epoch != epoch {
                     logs::print_all(app, &runner.id).await?;
                 }
-                let gave_up = view::runner::gave_up(&runner);
+                let gave_up = view::runner::reached_restart_limit(&runner);
                 let code = report_exit(&name, &runner, runner.exit.as_ref().unwrap_or(&end.exit))?;
                 if gave_up {
-                    view::tell(&format!("its restart policy has given up; next: stratavore restart {name}"));
+                    view::print_message(&format!("its restart policy has given up; next: stratavore restart {name}"));
                 }
                 return Ok(code);
             }
@@ -259,7 +259,7 @@ async fn attach_to_start(
     let greeting = (!options.raw && greet)
         .then(|| format!("attached to {name}; detach: {}", describe_keys(detach_keys)));
     if let Some(greeting) = &greeting {
-        view::tell(greeting);
+        view::print_message(greeting);
     }
     let prefix = detach_keys.split_once(',').map(|(first, _)| describe_keys(first));
     let (questions, question_task) = questions::open(app.client()?, options.questions_of.clone(), prefix);
@@ -272,7 +272,7 @@ async fn attach_to_start(
     // Restores the terminal.
     drop(attachment);
     if unsent > 0 {
-        view::tell(&format!("{name} has not taken the last {unsent} bytes of the input"));
+        view::print_message(&format!("{name} has not taken the last {unsent} bytes of the input"));
     }
     Ok((end?, epoch))
 }
@@ -296,7 +296,7 @@ fn report_exit(name: &str, runner: &Runner, exit: &Exit) -> Result<ExitCode> {
             .cause(cause)
             .next(next));
     }
-    view::tell(&crate::filter::one_line(&format!("{name} {}", view::runner::exit_text(exit))));
+    view::print_message(&crate::filter::one_line(&format!("{name} {}", view::runner::exit_text(exit))));
     OK
 }
 

@@ -59,7 +59,7 @@ pub(super) fn open(
 async fn watch_questions(client: &Client, session: String, sender: &mpsc::Sender<Update>) {
     let request = WatchQuestionsRequest { session, project: String::new() };
     loop {
-        match client.once(async |channel| client::inbox(channel).watch_questions(request.clone()).await).await
+        match client.attempt_once(async |channel| client::inbox(channel).watch_questions(request.clone()).await).await
         {
             Ok(mut stream) => {
                 while let Ok(Some(update)) = stream.message().await {
@@ -70,7 +70,7 @@ async fn watch_questions(client: &Client, session: String, sender: &mpsc::Sender
                     sender.send(Update::Asked(first.map(Box::new))).await.ok();
                 }
             }
-            Err(client::Once::Refused(status)) if status.code() != tonic::Code::Unavailable => return,
+            Err(client::AttemptError::Refused(status)) if status.code() != tonic::Code::Unavailable => return,
             Err(_) => {}
         }
         tokio::time::sleep(REOPEN_PAUSE).await;

@@ -15,7 +15,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::progress::{AttachAction, AttachOptions, Progress};
 use super::wire::{Event, Wire};
 use crate::client::Client;
-use crate::client::testing::{Cuttable, Pki, node};
+use crate::client::testing::{CuttableProxy, Pki, node};
 use crate::errors::Exit;
 
 /// The size of the runner's output. It is several times larger than all buffers on the way, so a cut always interrupts it.
@@ -118,7 +118,7 @@ impl TerminalService for FakeTerminalService {
 }
 
 struct Fixture {
-    proxy: Cuttable,
+    proxy: CuttableProxy,
     client: Client,
     opens: Arc<Mutex<Vec<AttachOpen>>>,
 }
@@ -126,10 +126,10 @@ struct Fixture {
 async fn set_up(has_other_driver: bool) -> Fixture {
     let pki = Pki::new();
     let opens = Arc::default();
-    let (proxy, listener) = Cuttable::new().await;
+    let (proxy, listener) = CuttableProxy::new().await;
     let terminal = FakeTerminalService { opens: Arc::clone(&opens), has_other_driver };
     let address = node(&pki, KeyStatus::Admit, Routes::new(TerminalServiceServer::new(terminal))).await;
-    proxy.lead(listener, address);
+    proxy.forward_to(listener, address);
     Fixture { client: Client::new(pki.dialer(vec![proxy.endpoint.clone()]), None, false), proxy, opens }
 }
 

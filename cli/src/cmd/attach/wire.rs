@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-use crate::client::{self, Client, Once};
+use crate::client::{self, Client, AttemptError};
 use crate::errors::{Failure, Result};
 
 /// The capacity of the request queue. It is ample for keystrokes; a large paste has to wait for space.
@@ -32,7 +32,7 @@ enum State<'a> {
     Waiting {
         until: Instant,
     },
-    Opening(LocalBoxFuture<'a, std::result::Result<Opened, Once>>),
+    Opening(LocalBoxFuture<'a, std::result::Result<Opened, AttemptError>>),
     Open {
         stream: Box<Streaming<AttachResponse>>,
         requests: mpsc::Sender<AttachRequest>,
@@ -150,13 +150,13 @@ impl<'a> Wire<'a> {
                         self.ended_early = true;
                         return self.schedule_reconnect();
                     }
-                    Err(status) => self.client.failed(status),
+                    Err(status) => self.client.classify_error(status),
                 },
             };
             return match failed {
-                Once::Fatal(failure) => Event::Fatal(failure),
-                Once::Refused(status) if !is_transient(&status) => Event::Refused(status),
-                Once::Refused(_) | Once::Unreached(_) | Once::Broken(_) => self.schedule_reconnect(),
+                AttemptError::Fatal(failure) => Event::Fatal(failure),
+                AttemptError::Refused(status) if !is_transient(&status) => Event::Refused(status),
+                AttemptError::Refused(_) | AttemptError::Unreached(_) | AttemptError::Broken(_) => self.schedule_reconnect(),
             };
         }
     }
@@ -175,19 +175,19 @@ fn is_transient(status: &Status) -> bool {
     matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded)
 }
 
-async fn try_open(client: &Client, open: AttachOpen) -> std::result::Result<Opened, Once> {
+async fn try_open(client: &Client, open: AttachOpen) -> std::result::Result<Opened, AttemptError> {
     let requests = RefCell::new(None);
-    let opening = client.once(async |channel| {
+    let opening = client.attempt_once(async |channel| {
         let (sender, stream) = open_stream(channel, open.clone()).await?;
         requests.replace(Some(sender));
         Ok(stream)
     });
     let Ok(opened) = tokio::time::timeout(OPEN_TIMEOUT, opening).await else {
-        client.forget();
-        return Err(Once::Broken("no answer".to_owned()));
+        client.disconnect();
+        return Err(AttemptError::Broken("no answer".to_owned()));
     };
     let stream = opened?;
-    let sender = requests.take().ok_or_else(|| Once::Refused(ended_early()))?;
+    let sender = requests.take().ok_or_else(|| AttemptError::Refused(ended_early()))?;
     Ok((Box::new(stream), sender))
 }
 

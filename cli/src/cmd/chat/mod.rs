@@ -9,7 +9,7 @@ mod turn;
 use std::time::{Duration, Instant};
 
 use clap::{Args, FromArgMatches};
-use stratavore_adapter::{Kind, Order, recognise};
+use stratavore_adapter::{Kind, ChatCommand, recognise};
 use stratavore_proto::v1::{KillRunnersRequest, Session};
 use uuid::Uuid;
 
@@ -103,7 +103,7 @@ pub(super) async fn send_message(
             .next("start a session of an agent"));
     }
     if session.live {
-        send_order(app, session, &Order::Say(message.into())).await?;
+        send_order(app, session, &ChatCommand::Say(message.into())).await?;
     } else {
         Box::pin(resume::as_chat(app, &session.id, Some(message), no_queue)).await?;
     }
@@ -111,7 +111,7 @@ pub(super) async fn send_message(
 }
 
 /// Writes a message or a cancellation to the input of a running chat. Retries reuse the request id, so the input arrives only once.
-pub(super) async fn send_order(app: &App, session: &Session, order: &Order) -> Result<()> {
+pub(super) async fn send_order(app: &App, session: &Session, order: &ChatCommand) -> Result<()> {
     let line = order.line();
     let is_chat = session::spec(session).chat || session::kind(session) == Kind::Acp;
     if !is_chat {

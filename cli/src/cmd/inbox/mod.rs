@@ -15,7 +15,7 @@ use uuid::Uuid;
 use super::OK;
 use crate::app::App;
 use crate::args::Output;
-use crate::client::{self, Once};
+use crate::client::{self, AttemptError};
 use crate::errors::{Exit, Failure, Result};
 use crate::{complete, view};
 
@@ -139,7 +139,7 @@ async fn answer(app: &App, args: AnswerArgs) -> Result<()> {
     }
     match app.output() {
         Output::Json => view::inbox::list(Output::Json, &[question], 0),
-        Output::Table => view::inbox::change(Output::Table, &question),
+        Output::Table => view::inbox::print_change(Output::Table, &question),
     }
 }
 
@@ -155,26 +155,26 @@ async fn watch(app: &App, request: WatchQuestionsRequest) -> Result<()> {
                 Err(status) => break status,
             };
             if !std::mem::replace(&mut opened, true) && current.is_empty() {
-                view::tell("nobody waits for an answer; new questions appear here");
+                view::print_message("nobody waits for an answer; new questions appear here");
             }
             let mut before = std::mem::take(&mut shown);
             for question in current {
                 if before.remove(&question.id).is_none_or(|known| known.state != question.state) {
-                    view::inbox::change(app.output(), &question)?;
+                    view::inbox::print_change(app.output(), &question)?;
                 }
                 shown.insert(question.id.clone(), question);
             }
             for gone in before.values() {
                 if let Ok(Some(question)) = Box::pin(reload_question(app, gone)).await {
-                    view::inbox::change(app.output(), &question)?;
+                    view::inbox::print_change(app.output(), &question)?;
                 }
             }
         };
-        match app.client()?.failed(status) {
-            Once::Refused(status) if status.code() != tonic::Code::Unavailable => {
+        match app.client()?.classify_error(status) {
+            AttemptError::Refused(status) if status.code() != tonic::Code::Unavailable => {
                 return Err(Failure::from_status(&status, "watch the inbox"));
             }
-            Once::Fatal(failure) => return Err(failure),
+            AttemptError::Fatal(failure) => return Err(failure),
             _ => tokio::time::sleep(REOPEN_PAUSE).await,
         }
     }

@@ -81,7 +81,7 @@ pub(super) async fn run(app: &App, args: PolicyArgs) -> Result<()> {
                     .await
             };
             app.client()?.mutate("remove the policy", request_id, call).await?;
-            view::tell(&format!("policy {policy} is removed"));
+            view::print_message(&format!("policy {policy} is removed"));
             Ok(())
         }
     }

@@ -15,7 +15,7 @@ use crate::app::App;
 use crate::cmd::chat::{self, FIRST_MESSAGE_BYTES_MAX, Turn};
 use crate::errors::{Exit, Failure, Result};
 use crate::session::content::{self, Content, TranscriptMessage};
-use crate::session::tree::Scratch;
+use crate::session::tree::TempVault;
 use crate::{session, view};
 
 /// The maximum size of an answer, a conversation or a patch in a result. More would fill the calling model's context window.
@@ -235,7 +235,7 @@ impl<'a> Tools<'a> {
         }
         let content = Box::pin(content::read(self.app, &session, false)).await?;
         let pending = self.pending.borrow_mut().remove(&session.id).unwrap_or_default();
-        let answer = pending.turn.has_happened(&session).then(|| last_answer(&content.said)).flatten();
+        let answer = pending.turn.has_happened(&session).then(|| last_answer(&content.messages)).flatten();
         Ok(json!({"session": session_json(&session), "done": true, "answer": answer}))
     }
 
@@ -244,14 +244,14 @@ impl<'a> Tools<'a> {
         let content = Box::pin(content::read(self.app, &session, false)).await?;
         let mut bytes_left = TEXT_BYTES_MAX;
         let newest =
-            content.said.iter().rev().take(arguments.last.unwrap_or(20).min(1000)).map_while(|message| {
+            content.messages.iter().rev().take(arguments.last.unwrap_or(20).min(1000)).map_while(|message| {
                 let text = (bytes_left > 0).then(|| truncate(&message.text, bytes_left))?;
                 bytes_left = bytes_left.saturating_sub(text.len());
                 Some(json!({"turn": message.turn, "role": message.role, "text": text}))
             });
         let mut messages: Vec<_> = newest.collect();
         messages.reverse();
-        let earlier = content.said.len() - messages.len();
+        let earlier = content.messages.len() - messages.len();
         let mut read =
             json!({"session": session_json(&session), "messages": messages, "earlier_messages": earlier});
         if arguments.diff == Some(true) {
@@ -262,13 +262,13 @@ impl<'a> Tools<'a> {
 
     /// The changes to the session's files, from its first checkpoint to its newest.
     async fn diff(&self, session: &Session, content: &Content) -> Result<Value> {
-        let from = content.mark(session, Some(0))?.checkpoint.clone();
-        let to = content.mark(session, None)?.checkpoint.clone();
-        let scratch = Scratch::new()?;
+        let from = content.checkpoint_of_turn(session, Some(0))?.checkpoint.clone();
+        let to = content.checkpoint_of_turn(session, None)?.checkpoint.clone();
+        let scratch = TempVault::new()?;
         scratch.vault.borrow_from(&std::env::current_dir().unwrap_or_default()).ok();
         scratch.fetch(self.app, session, &from).await?;
         scratch.fetch(self.app, session, &to).await?;
-        let compared = scratch.work("compare the checkpoints", move |vault, _| {
+        let compared = scratch.run_blocking("compare the checkpoints", move |vault, _| {
             Ok((vault.diff(&from, &to, false)?, vault.changes(&from, &to)?))
         });
         let (patch, mut files) = compared.await?;

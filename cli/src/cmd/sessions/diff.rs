@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::app::App;
 use crate::args::Output;
 use crate::errors::Result;
-use crate::session::tree::Scratch;
+use crate::session::tree::TempVault;
 use crate::session::{self, content};
 use crate::view::json::{self, Object};
 use crate::{complete, view};
@@ -30,14 +30,14 @@ pub(super) struct DiffArgs {
 pub(super) async fn run(app: &App, args: DiffArgs) -> Result<()> {
     let session = session::get(app, &args.session).await?;
     let content = content::read_fresh(app, &session, false).await?;
-    let to = content.mark(&session, args.turn)?.checkpoint.clone();
-    let from = content.mark(&session, Some(args.turn.map_or(0, |turn| turn - 1)))?.checkpoint.clone();
-    let scratch = Scratch::new()?;
+    let to = content.checkpoint_of_turn(&session, args.turn)?.checkpoint.clone();
+    let from = content.checkpoint_of_turn(&session, Some(args.turn.map_or(0, |turn| turn - 1)))?.checkpoint.clone();
+    let scratch = TempVault::new()?;
     // If the current directory is a clone of the same repository, reuse its git objects instead of fetching them.
     scratch.vault.borrow_from(&std::env::current_dir().unwrap_or_default()).ok();
     scratch.fetch(app, &session, &from).await?;
     scratch.fetch(app, &session, &to).await?;
-    let compared = scratch.work("compare the checkpoints", move |vault, _| {
+    let compared = scratch.run_blocking("compare the checkpoints", move |vault, _| {
         Ok((vault.diff(&from, &to, args.stat)?, vault.changes(&from, &to)?))
     });
     let (patch, files) = compared.await?;

@@ -40,7 +40,7 @@ pub(super) async fn run(app: &App, args: ExportArgs) -> Result<()> {
     match (args.git, args.dir, app.output()) {
         (Some(dir), ..) => to_git(app, &session, &content, &dir).await,
         (_, Some(dir), _) => to_directory(app, &session, &content, &dir).await,
-        (.., Output::Json) => view::session::outcome(
+        (.., Output::Json) => view::session::print_outcome(
             Output::Json,
             KIND,
             "",
@@ -55,7 +55,7 @@ pub(super) async fn run(app: &App, args: ExportArgs) -> Result<()> {
                 .find(|(name, _)| name.ends_with(&main_name))
                 .or_else(|| content.files.first_key_value());
             if content.files.len() > 1 {
-                view::tell(&format!(
+                view::print_message(&format!(
                     "this is one of {} transcripts; all: stratavore sessions export {} DIR",
                     content.files.len(),
                     session.name
@@ -68,7 +68,7 @@ pub(super) async fn run(app: &App, args: ExportArgs) -> Result<()> {
 
 async fn to_git(app: &App, session: &Session, content: &Content, dir: &Path) -> Result<()> {
     let (checkpoint, doing) =
-        (content.mark(session, None)?.checkpoint.clone(), format!("export to {}", dir.display()));
+        (content.checkpoint_of_turn(session, None)?.checkpoint.clone(), format!("export to {}", dir.display()));
     let dir = std::path::absolute(dir).map_err(cannot(&doing))?;
     let git = |words: &[&str]| match Command::new("git")
         .arg("-C")
@@ -97,7 +97,7 @@ async fn to_git(app: &App, session: &Session, content: &Content, dir: &Path) -> 
         git(&["checkout", "--quiet", &pulled.branch])?;
     }
     let fields = json!({"session": session.id, "directory": dir.to_string_lossy(), "branch": pulled.branch, "commit": pulled.commit});
-    view::session::outcome(
+    view::session::print_outcome(
         app.output(),
         KIND,
         &format!("{} has branch {}", dir.display(), pulled.branch),
@@ -111,7 +111,7 @@ async fn to_directory(app: &App, session: &Session, content: &Content, dir: &Pat
     fs::create_dir(dir).map_err(write_failure)?;
     fs::write(dir.join("session.json"), format!("{:#}\n", view::session::to_json(session)))
         .map_err(write_failure)?;
-    fs::write(dir.join("conversation.txt"), view::session::transcript(&content.said, true))
+    fs::write(dir.join("conversation.txt"), view::session::transcript(&content.messages, true))
         .map_err(write_failure)?;
     // The file names come from a host, so they must not point outside the directory.
     let stays_inside =
@@ -123,11 +123,11 @@ async fn to_directory(app: &App, session: &Session, content: &Content, dir: &Pat
             .and_then(|()| fs::write(&path, text))
             .map_err(write_failure)?;
     }
-    if let Some((_, mark)) = content.marks.last() {
+    if let Some((_, mark)) = content.checkpoints.last() {
         tree::restore(app, session, mark.checkpoint.clone(), &dir.join("tree")).await?;
     }
     let fields = json!({"session": session.id, "directory": dir.to_string_lossy()});
-    view::session::outcome(
+    view::session::print_outcome(
         app.output(),
         KIND,
         &format!("{} has session {}", dir.display(), session.name),

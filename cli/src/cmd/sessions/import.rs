@@ -40,7 +40,7 @@ pub(super) async fn run(app: &App, args: ImportArgs) -> Result<()> {
     let dir = if args.no_files {
         args.from.canonicalize().map_err(cannot("find the directory"))?
     } else {
-        tree::source(&args.from)?
+        tree::uploadable_directory(&args.from)?
     };
     let conversation =
         Conversation::find(args.conversation.as_deref(), &variable, &dir).map_err(|error| {
@@ -73,10 +73,10 @@ pub(super) async fn run(app: &App, args: ImportArgs) -> Result<()> {
         .iter()
         .for_each(|record| record.write(&mut journal));
     remote::put(&Store::new(app, "send the conversation"), &names::journal(&id, 0), &journal).await?;
-    let session = session::adopted(app, &id).await?;
+    let session = session::get_or_adopt(app, &id).await?;
     let next = format!("next: stratavore resume {}", session.name);
     view::session::print(app.output(), &[session])?;
-    view::tell(&next);
+    view::print_message(&next);
     Ok(())
 }
 
@@ -88,7 +88,7 @@ fn write_conversation(conversation: &Conversation, journal: &mut Vec<u8>) -> Tot
             !line.trim_ascii().is_empty() && serde_json::from_slice::<serde::de::IgnoredAny>(line).is_err()
         };
         if let Some(at) = bytes.split(|byte| *byte == b'\n').position(is_broken) {
-            view::tell(&crate::filter::one_line(&format!(
+            view::print_message(&crate::filter::one_line(&format!(
                 "line {} of {file} is no JSON; the agent skips such lines",
                 at + 1
             )));

@@ -104,19 +104,19 @@ async fn list(app: &App, filter: Filter) -> Result<()> {
     let (sessions, more) = session::list(app, request).await?;
     view::session::print(app.output(), &sessions)?;
     if more > 0 {
-        view::tell(&format!("the store has {more} more: stratavore sessions --state found"));
+        view::print_message(&format!("the store has {more} more: stratavore sessions --state found"));
     }
     Ok(())
 }
 
 async fn show(app: &App, name: &str, with_transcript: bool) -> Result<()> {
     let session = session::get(app, name).await?;
-    let (mut item, mut text) = (view::session::to_json(&session), view::session::described(&session));
+    let (mut item, mut text) = (view::session::to_json(&session), view::session::details_text(&session));
     if with_transcript {
-        let messages = content::read(app, &session, false).await?.said;
+        let messages = content::read(app, &session, false).await?.messages;
         // Late messages were written by a disconnected host after the session had already continued on another host.
         let late: Vec<_> =
-            content::late(app, &session).await?.into_iter().flat_map(|late| late.said).collect();
+            content::read_late(app, &session).await?.into_iter().flat_map(|late| late.messages).collect();
         text += &view::session::transcript(&messages, true);
         if !late.is_empty() {
             text += "\nlate: written by a host that was cut off, and no part of the conversation\n";
@@ -135,7 +135,7 @@ async fn show(app: &App, name: &str, with_transcript: bool) -> Result<()> {
 async fn delete(app: &App, names: &[String], yes: bool) -> Result<()> {
     let mut deleted = Vec::new();
     for name in names {
-        let session = session::adopted(app, name).await?;
+        let session = session::get_or_adopt(app, name).await?;
         let summary = session::summary(&session);
         let question = format!(
             "Delete {} for good, with {} turns and {} changed files? [y/N] ",

@@ -106,7 +106,7 @@ impl Entry {
     pub(super) fn of_session(session: &Session) -> Self {
         let summary = crate::session::summary(session);
         // For a live session only the last sentence is needed: its runner has newer information about what it waits for.
-        let detail = if session.live { summary.last_sentence } else { view::session::last(session) };
+        let detail = if session.live { summary.last_sentence } else { view::session::status_line(session) };
         let command = session.spec.as_ref().map(|spec| view::runner::command_line(&spec.command));
         Self {
             runner: session.runner.clone(),

@@ -22,7 +22,7 @@ use super::list::Tab;
 use super::message::Message;
 use super::now_ms;
 use crate::app::App;
-use crate::client::{self, Client, Once};
+use crate::client::{self, Client, AttemptError};
 use crate::errors::{Exit, Failure, Result};
 use crate::session;
 
@@ -62,14 +62,14 @@ impl Feed<'_> {
         let client = self.app.client()?;
         loop {
             let why = match Box::pin(self.run_connection(client)).await {
-                Once::Fatal(failure) => return Err(failure),
-                Once::Refused(status) if is_permanent_refusal(&status) => {
+                AttemptError::Fatal(failure) => return Err(failure),
+                AttemptError::Refused(status) if is_permanent_refusal(&status) => {
                     return Err(Failure::from_status(&status, "watch the runners"));
                 }
-                Once::Refused(status) => status.message().to_owned(),
-                Once::Broken(why) | Once::Unreached(why) => why,
+                AttemptError::Refused(status) => status.message().to_owned(),
+                AttemptError::Broken(why) | AttemptError::Unreached(why) => why,
             };
-            client.forget();
+            client.disconnect();
             self.send(Message::Lost(why)).await;
             sleep(RECONNECT_PAUSE).await;
         }
@@ -81,11 +81,11 @@ impl Feed<'_> {
     }
 
     /// Connects to one node and runs all streams and polls over that connection. Returns how the connection failed.
-    async fn run_connection(self, client: &Client) -> Once {
-        let channel = match timeout(TIMEOUT, client.once(async |channel| Ok(Response::new(channel)))).await {
+    async fn run_connection(self, client: &Client) -> AttemptError {
+        let channel = match timeout(TIMEOUT, client.attempt_once(async |channel| Ok(Response::new(channel)))).await {
             Ok(Ok(channel)) => channel,
             Ok(Err(failed)) => return failed,
-            Err(_) => return Once::Unreached("no node answers".into()),
+            Err(_) => return AttemptError::Unreached("no node answers".into()),
         };
         let all = async {
             self.fetch_status(&channel).await?;
@@ -99,7 +99,7 @@ impl Feed<'_> {
             }
         };
         let Err(status) = Box::pin(all).await;
-        client.failed(status)
+        client.classify_error(status)
     }
 
     async fn fetch_status(self, channel: &Channel) -> std::result::Result<(), Status> {
@@ -172,10 +172,10 @@ impl Feed<'_> {
             let began = Instant::now();
             let message = match tab {
                 Tab::Budgets => {
-                    Message::Bill(Box::pin(self.fetch_bill()).await.map_err(|failure| failure.sentence()))
+                    Message::Bill(Box::pin(self.fetch_bill()).await.map_err(|failure| failure.render_one_line()))
                 }
                 Tab::Audit => {
-                    Message::Audit(Box::pin(self.fetch_audit()).await.map_err(|failure| failure.sentence()))
+                    Message::Audit(Box::pin(self.fetch_audit()).await.map_err(|failure| failure.render_one_line()))
                 }
                 _ => return pending().await,
             };
@@ -225,7 +225,7 @@ impl Feed<'_> {
             Message::Budgets(Vec::new())
         })
         .await;
-        let why = Failure::from_status(&status, &format!("show the {}", tab.title())).sentence();
+        let why = Failure::from_status(&status, &format!("show the {}", tab.title())).render_one_line();
         self.send(Message::Refused(tab, why)).await;
         pending().await
     }

@@ -20,7 +20,7 @@ const LOG_LINES: u64 = 1000;
 const REOPEN_PAUSE: Duration = Duration::from_millis(500);
 
 pub(super) async fn run(feed: Feed<'_>, effect: Effect) {
-    let describe = |failure: Failure| failure.sentence();
+    let describe = |failure: Failure| failure.render_one_line();
     let message = match effect {
         Effect::Show { pager, content, id } => {
             let text = match content {
@@ -46,7 +46,7 @@ pub(super) async fn run(feed: Feed<'_>, effect: Effect) {
         Effect::Kill { runner, name } => Message::Done(kill(feed, runner, &name).await.map_err(describe)),
         Effect::Move { session, host, now } => {
             let show_progress = |text: &str| drop(feed.sender.try_send(Message::Done(Ok(text.to_owned()))));
-            let moved = Box::pin(relocate::to(feed.app, &session, &host, now, &show_progress)).await;
+            let moved = Box::pin(relocate::move_session(feed.app, &session, &host, now, &show_progress)).await;
             Message::Done(
                 moved.map(|moved| format!("{} has moved to {}", moved.name, moved.host)).map_err(describe),
             )
@@ -56,7 +56,7 @@ pub(super) async fn run(feed: Feed<'_>, effect: Effect) {
         }
         Effect::Launch(values) => Message::Launched(match Box::pin(launch_request(feed, *values)).await {
             Ok(request) => Box::pin(send_launch(feed, request)).await,
-            Err(failure) => Err(LaunchFailure { problem: failure.sentence(), unconfirmed: None }),
+            Err(failure) => Err(LaunchFailure { problem: failure.render_one_line(), unconfirmed: None }),
         }),
         Effect::RepeatLaunch(request) => Message::Launched(Box::pin(send_launch(feed, *request)).await),
         Effect::Quit | Effect::Redraw | Effect::Command(_) => return,
@@ -70,7 +70,7 @@ async fn explanation(feed: Feed<'_>, runner: &str) -> Result<String> {
 
 async fn conversation(feed: Feed<'_>, id: &str) -> Result<String> {
     let session = session::get(feed.app, id).await?;
-    let messages = content::read(feed.app, &session, false).await?.said;
+    let messages = content::read(feed.app, &session, false).await?.messages;
     Ok(if messages.is_empty() {
         "nothing has been said".into()
     } else {
@@ -171,7 +171,7 @@ async fn send_launch(
             let problem = "The cluster has not confirmed the launch, so the session may or may not exist.";
             return LaunchFailure { problem: problem.into(), unconfirmed: Some(Box::new(sent.take())) };
         }
-        LaunchFailure { problem: failure.sentence(), unconfirmed: None }
+        LaunchFailure { problem: failure.render_one_line(), unconfirmed: None }
     })?;
     let runner = response.runners.into_iter().next().unwrap_or_default();
     let state = if response.queued_reason.is_empty() { "is launched" } else { "is queued; e explains why" };

@@ -132,7 +132,7 @@ impl EventLoop<'_> {
                 }
             };
             if let Err(failure) = ended {
-                self.state.update(Message::Done(Err(failure.sentence())));
+                self.state.update(Message::Done(Err(failure.render_one_line())));
             }
         }
         OK

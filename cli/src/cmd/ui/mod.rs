@@ -75,7 +75,7 @@ pub(crate) async fn run(app: &App, args: UiArgs) -> Result<ExitCode> {
     let proxy =
         Proxy { client, websocket_dialer, gate: Gate::new(listener.local_addr()?.port()), files: args.files };
     let link = show_link(app, &proxy.gate)?;
-    view::tell("the link admits one browser; Enter prints another, Ctrl-C ends the page");
+    view::print_message("the link admits one browser; Enter prints another, Ctrl-C ends the page");
     if !args.no_open {
         open_browser(&link);
     }
@@ -108,7 +108,7 @@ fn open_browser(link: &str) {
         true => "open",
         false if is_set("DISPLAY") || is_set("WAYLAND_DISPLAY") => "xdg-open",
         false => {
-            return view::tell(
+            return view::print_message(
                 "no screen here: from another machine, forward the link's port with ssh -L PORT:127.0.0.1:PORT",
             );
         }
@@ -119,7 +119,7 @@ fn open_browser(link: &str) {
     std::os::unix::process::CommandExt::process_group(&mut command, 0);
     let opening = move || {
         if !command.status().is_ok_and(|status| status.success()) {
-            view::tell(&format!("{program} opened no browser: open the link yourself"));
+            view::print_message(&format!("{program} opened no browser: open the link yourself"));
         }
     };
     std::thread::Builder::new().spawn(opening).ok();

@@ -30,7 +30,7 @@ pub(super) async fn run(app: &App, name: &str) -> Result<ExitCode> {
     let mut others = app.target()?.endpoints.iter().skip(1);
     let answer = loop {
         match client.mutate("admit a telephone", None, &call).await {
-            Err(failure) if failure.reason() == "web_off" && others.next().is_some() => client.forget(),
+            Err(failure) if failure.reason() == "web_off" && others.next().is_some() => client.disconnect(),
             answer => break answer?,
         }
     };
@@ -50,7 +50,7 @@ pub(super) async fn run(app: &App, name: &str) -> Result<ExitCode> {
     let picture = code.render::<Dense1x2>().dark_color(Dense1x2::Light).light_color(Dense1x2::Dark).build();
     let lines: Vec<_> = picture.lines().map(|line| format!("{COLOURS}{line}{COLOURS:#}")).collect();
     view::print(&format!("{}\n{url}\n", lines.join("\n")))?;
-    view::tell(
+    view::print_message(
         "scan it within 5 minutes: it admits one browser with your roles. `stratavore users devices` lists and removes them",
     );
     OK

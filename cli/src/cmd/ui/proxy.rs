@@ -22,7 +22,7 @@ use tower::ServiceExt;
 use uuid::Uuid;
 
 use super::gate::{Gate, Refusal};
-use crate::client::{Client, Dialer, Once};
+use crate::client::{Client, Dialer, AttemptError};
 
 type Response = http::Response<Body>;
 
@@ -169,14 +169,14 @@ impl Proxy<'_> {
         // The timeout counts from the first failure, because a long-polling request may have been open for a long time before that.
         let mut failed_at = None;
         loop {
-            match self.client.once(&send).await {
+            match self.client.attempt_once(&send).await {
                 Ok(response) => {
                     if response.status() == StatusCode::SERVICE_UNAVAILABLE {
-                        self.client.forget();
+                        self.client.disconnect();
                     }
                     return Ok(response);
                 }
-                Err(Once::Fatal(_)) => return Err(IDENTITY_REMOVED),
+                Err(AttemptError::Fatal(_)) => return Err(IDENTITY_REMOVED),
                 Err(_) if failed_at.get_or_insert_with(Instant::now).elapsed() > TIMEOUT => {
                     return Err(UNREACHABLE);
                 }

@@ -76,7 +76,7 @@ fn names(items: &[Tree]) -> String {
     };
     let names: String = items.iter().filter_map(name).collect();
     if names.is_empty() && !items.is_empty() {
-        super::tell("this answer has no names; -o yaml shows what it has");
+        super::print_message("this answer has no names; -o yaml shows what it has");
     }
     names
 }

@@ -82,7 +82,7 @@ impl Overview {
                 // Rows are computed from the state alone, so they cannot change while nothing is applied.
                 needs_full_pass = true;
                 match received {
-                    Ok(batch) if !batch.jumped => apply_batch(&raft, &table, &batch).await,
+                    Ok(batch) if !batch.state_replaced => apply_batch(&raft, &table, &batch).await,
                     Err(RecvError::Closed) => return,
                     Ok(_) | Err(RecvError::Lagged(_)) => {
                         // Batches were missed, or a snapshot replaced the state, so anything may have changed.

@@ -34,7 +34,7 @@ impl Key {
 fn session(record: &SessionRecord, state: &State) -> Entry {
     let (owner, summary) = (record.owner(state), &record.summary);
     // The owner is the session's current runner. Without one, show the host on which the session last ran.
-    let host = owner.map_or_else(|| record.joint.map(|joint| joint.host), |owner| owner.host);
+    let host = owner.map_or_else(|| record.resume_point.map(|joint| joint.host), |owner| owner.host);
     let failure =
         record.runner.and_then(|id| state.runner(id)?.exit.as_ref()).map(|exit| exit.detail.as_str());
     let detail = record.detail(state);

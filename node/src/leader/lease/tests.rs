@@ -39,7 +39,7 @@ fn coverable_runner(runner: &str, hold_ms: u64) -> Coverable {
     Coverable { runner: runner.parse().unwrap(), epoch: Epoch { incarnation: 1, index: 9 }, hold_ms }
 }
 
-impl World for FakeState {
+impl LeaseState for FakeState {
     fn hosts(&self) -> Vec<HostView> {
         vec![self.view]
     }
@@ -130,9 +130,9 @@ fn p7_renewals_get_no_answer_until_a_proposed_fence_is_applied() {
     let mut leases = Leases::new(at(0));
     let due = fences(&tick_through(&mut leases, &state, 0, 61_000));
     let fence = Command::FenceHost(due[0].1.clone());
-    assert_eq!(leases.on_renewal(&renewal(61_100)).0, RenewalAnswer::Silence);
+    assert_eq!(leases.on_renewal(&renewal(61_100)).0, RenewalAnswer::NoAnswer);
     leases.on_proposed(&fence, false);
-    assert_eq!(leases.on_renewal(&renewal(61_200)).0, RenewalAnswer::Silence);
+    assert_eq!(leases.on_renewal(&renewal(61_200)).0, RenewalAnswer::NoAnswer);
     leases.on_proposed(&fence, true);
     assert_eq!(leases.on_renewal(&renewal(61_300)).0, GRANT);
 }
@@ -143,7 +143,7 @@ fn p7_an_unanswered_renewal_does_not_restart_the_timer() {
     let mut leases = Leases::new(at(0));
     tick_through(&mut leases, &state, 0, 61_000);
     leases.on_renewal(&renewal(61_100));
-    assert_eq!(leases.since(host(), EPOCH), Some(at(0)));
+    assert_eq!(leases.silent_since(host(), EPOCH), Some(at(0)));
 }
 
 #[test]
@@ -154,7 +154,7 @@ fn p3_a_renewal_of_an_ended_host_epoch_is_refused() {
     let other = Epoch { incarnation: 1, index: 77 };
     let newer = GrantTerms { host_epoch: other, ..terms(LeaseBound::Bounded, false) };
     assert_eq!(leases.on_renewal(&Renewal { terms: Some(newer), ..renewal(10) }).0, RenewalAnswer::Fenced);
-    assert_eq!(leases.since(host(), EPOCH), None);
+    assert_eq!(leases.silent_since(host(), EPOCH), None);
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn p13_a_stalled_leader_restarts_all_timers() {
     tick_through(&mut leases, &state, 0, 5_000);
     let due = leases.on_tick(at(500_000), &state);
     assert!(due.is_empty(), "{due:?}");
-    assert_eq!(leases.since(host(), EPOCH), Some(at(500_000)));
+    assert_eq!(leases.silent_since(host(), EPOCH), Some(at(500_000)));
     assert!(fences(&tick_through(&mut leases, &state, 500_500, 560_000)).is_empty());
     assert!(!fences(&tick_through(&mut leases, &state, 560_500, 561_000)).is_empty());
 }

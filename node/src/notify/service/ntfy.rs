@@ -115,7 +115,7 @@ pub(in crate::notify) async fn listen(
 ) -> Result<(), ServiceError> {
     let (client, to) = (listener.notifier.client()?, &channel.destination);
     let url = super::url(to)?;
-    let since = Some(channel.progress.heard.as_str()).filter(|id| !id.is_empty()).unwrap_or("all");
+    let since = Some(channel.progress.last_answer_id.as_str()).filter(|id| !id.is_empty()).unwrap_or("all");
     let request = client
         .get(with_topic(&url, &format!("{}{REPLY_SUFFIX}/json", topic(&url))))
         .query(&[("since", since)]);

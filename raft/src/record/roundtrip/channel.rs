@@ -43,7 +43,7 @@ pub(super) fn row() -> Row {
             delivered: 10,
             delivered_at: Some(Millis(11)),
             failure: failure("out"),
-            heard: "h".into(),
+            last_answer_id: "h".into(),
             answers_failure: failure("in"),
         },
     })

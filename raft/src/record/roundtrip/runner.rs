@@ -48,7 +48,7 @@ pub(super) fn full_row() -> model::RunnerRecord {
             not_before: Millis(14),
             placed_at: Millis(15),
             last: Some(last_start()),
-            setbacks: 17,
+            involuntary_restarts: 17,
         }),
         launched_in: Some(16),
         earlier: vec![last_start(), last_start()],

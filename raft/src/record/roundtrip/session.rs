@@ -4,7 +4,7 @@ use model::command::{
     AdoptSession, DeleteSession, DropSessions, JoinSession, MoveSession, NotePressure, NotePrograms,
     NoteSessions, OpenStore, Preempt, SessionNote, SetSecret,
 };
-use model::session::{Joint, Origin, Point, Summary, Workspace};
+use model::session::{ResumePoint, Origin, Point, Summary, Workspace};
 use model::{Actor, Command, Millis, Row, SecretBytes, SecretRecord, SessionRecord, SessionSpec};
 use stratavore_model as model;
 use uuid::Uuid;
@@ -36,8 +36,8 @@ fn row() -> SessionRecord {
         spec: super::spec().into(),
         created_by: Actor::System,
         runner: Some(runner()),
-        joint: Some(Joint { epoch: EPOCH, host: host(), after: Some(POINT), at: Millis(1) }),
-        wish: Some(host()),
+        resume_point: Some(ResumePoint { epoch: EPOCH, host: host(), after: Some(POINT), at: Millis(1) }),
+        requested_host: Some(host()),
         summary: Summary { turns: 3, left_out: vec!["a".into()], closed: true, ..Summary::default() },
         created_at: Millis(2),
         active_at: Millis(3),

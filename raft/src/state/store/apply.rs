@@ -97,11 +97,11 @@ impl StateStore {
             });
             image.applied = Some(entry.log_id);
             if is_recorded(index) {
-                image.state.settle_digest();
+                image.state.flush_digest();
                 result.recorded.push((index, image.state.digest()));
             }
         }
-        image.state.settle_digest();
+        image.state.flush_digest();
         result.position =
             image.applied.filter(|_| !result.indexes.is_empty()).map(|id| (id, image.state.digest()));
         Ok(result)

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use prost::Message;
 use stratavore_agent::supervisor::{
-    Core, Effect, Identity, Inventory, LinkEvent, Out, RunnerEvent, blank_report, on_link, on_message,
+    Core, Effect, Identity, Inventory, LinkEvent, Effects, RunnerEvent, blank_report, on_link, on_message,
     on_runner, on_tick,
 };
-use stratavore_node::sans_io::{Arrival, Periods, SentState};
+use stratavore_node::sans_io::{NewConnection, Periods, SentState};
 use stratavore_proto::frame::FRAME_BYTES_MAX;
 use stratavore_proto::v1::{self, node_message};
 
@@ -44,7 +44,7 @@ fn run(input: &[u8]) -> u64 {
     let (mut now_ns, mut kind) = (BEGAN_NS, 1);
     for message in told.messages.into_iter().filter_map(|message| message.message) {
         now_ns += STEP_NS;
-        let mut out = Out::new();
+        let mut out = Effects::new();
         match message {
             node_message::Message::Welcome(welcome) => {
                 if core.check_welcome(&welcome).is_err() {
@@ -65,18 +65,18 @@ fn run(input: &[u8]) -> u64 {
 }
 
 /// Tells kinds of effects apart.
-fn execute(core: &mut Core, mut effects: Out, now_ns: u64) -> u64 {
+fn execute(core: &mut Core, mut effects: Effects, now_ns: u64) -> u64 {
     let (mut kind, mut done) = (0, 0);
     while !effects.is_empty() && done < EFFECTS_MAX {
-        let mut out = Out::new();
+        let mut out = Effects::new();
         for effect in effects {
             done += 1;
             let name = format!("{effect:?}");
             kind |= 1 << (hash(name.split([' ', '(']).next().unwrap_or_default().as_bytes()) % 61);
             match effect {
-                Effect::Intend { keys, .. } => {
+                Effect::RecordIntents { keys, .. } => {
                     for key in &keys {
-                        on_runner(core, key, RunnerEvent::Intended, &mut out);
+                        on_runner(core, key, RunnerEvent::IntentRecorded, &mut out);
                     }
                 }
                 Effect::Spawn { key, deadline, .. } => {
@@ -88,8 +88,8 @@ fn execute(core: &mut Core, mut effects: Out, now_ns: u64) -> u64 {
                     let ended = v1::Observation { rev: 9, ..blank_report(&key, v1::RunnerState::Terminated) };
                     on_runner(core, &key, RunnerEvent::Observed(ended), &mut out);
                 }
-                Effect::Conclude { key, state, .. } => {
-                    on_runner(core, &key, RunnerEvent::Concluded(blank_report(&key, state)), &mut out);
+                Effect::EndUnstarted { key, state, .. } => {
+                    on_runner(core, &key, RunnerEvent::EndedUnstarted(blank_report(&key, state)), &mut out);
                 }
                 _ => {}
             }
@@ -117,7 +117,7 @@ pub(super) fn conversation() -> Vec<node_message::Message> {
     let host = CLUSTER.host();
     let Some(host_epoch) = host.host_epoch else { return Vec::new() };
     let arrival =
-        Arrival { host: host.id, serial: 1, host_epoch, known: Default::default(), acknowledged: Vec::new() };
+        NewConnection { host: host.id, serial: 1, host_epoch, known_starts: Default::default(), acknowledged: Vec::new() };
     let periods = Periods { resync: Duration::from_secs(30), load_report: Duration::from_secs(10) };
     let mut messages = SentState::default().welcome(&CLUSTER.state, CLUSTER.index, arrival, periods);
     let orders = messages.iter().find_map(|message| match message {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use prost::Message;
 use stratavore_model::{Epoch, NodeId, RunnerRecord};
 use stratavore_node::sans_io::{
-    Leases, RenewalReply, check_cluster, hello_entry, judge, known, outcome, report_entry,
+    Leases, RenewalReply, check_cluster, hello_entry, decide_renewal, known_starts, outcome, report_entry,
 };
 use stratavore_proto::v1::{self, agent_message};
 
@@ -48,25 +48,25 @@ fn kind_of_answer(cluster: &mut Cluster, leases: &mut Leases, message: agent_mes
             if let Err(refusal) = check_cluster(&cluster.state, &hello) {
                 return hash(refusal.to_string().as_bytes());
             }
-            drop(known(&hello));
+            drop(known_starts(&hello));
             let entry = hello_entry(host.id, NodeId(1), hello, at);
             let reply = cluster.apply(&entry);
             let kind = kind_of(&entry, &reply);
             outcome(&cluster.state, host.id, reply)
-                .map_or_else(|refusal| u64::from(refusal.said().is_err()), |_| 2)
+                .map_or_else(|refusal| u64::from(refusal.into_message().is_err()), |_| 2)
                 ^ kind
         }
         agent_message::Message::Renewal(renewal) => {
             let (named, boot) = (renewal.host_epoch, renewal.boot_id.clone());
             let index = cluster.index;
             let verdict =
-                judge(leases, &cluster.state, index, host.id, renewal, Duration::from_secs(TERM), 0);
-            if matches!(verdict.word, Some(RenewalReply::Grant(_))) {
+                decide_renewal(leases, &cluster.state, index, host.id, renewal, Duration::from_secs(TERM), 0);
+            if matches!(verdict.answer, Some(RenewalReply::Grant(_))) {
                 let now = cluster.state.host(host.id).map(|host| (host.host_epoch, host.boot_id.as_str()));
                 let named = named.map(|epoch| Epoch { incarnation: epoch.incarnation, index: epoch.index });
                 assert_eq!(now, Some((named, boot.as_str())), "P3: granted to another host epoch or boot");
             }
-            u64::from(matches!(verdict.word, Some(RenewalReply::Grant(_))))
+            u64::from(matches!(verdict.answer, Some(RenewalReply::Grant(_))))
         }
         agent_message::Message::Observed(observed) => {
             let now = cluster.state.host(host.id);

@@ -53,7 +53,7 @@ fn host_form(world: &World, leader: Option<&Node>, at: usize) -> HostForm {
     let (row, host) = (&world.applied.hosts[at], &world.hosts[at]);
     let silent_ms = |host_epoch: Option<u64>| {
         let leases = leader?.leases.as_ref()?;
-        let since = leases.since(host_id(at), epoch(host_epoch?))?;
+        let since = leases.silent_since(host_id(at), epoch(host_epoch?))?;
         Some((leader_clock(world.now) - since).min(leader_clock(LEASE_STEPS)).as_millis())
     };
     let proposed = |reboot| {

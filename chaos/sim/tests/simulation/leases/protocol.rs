@@ -5,7 +5,7 @@
 //! nothing until it is elected, and then starts with an empty table like any other.
 
 use stateright::{Model, Property};
-use stratavore_agent::supervisor::{Granted, Terms};
+use stratavore_agent::supervisor::{AcceptedGrant, DisconnectPolicy};
 use stratavore_model::command::{ConfirmReboot, FenceHost};
 use stratavore_model::query::GrantTerms;
 use stratavore_model::{Command, LeaseBound};
@@ -199,8 +199,8 @@ impl Protocol {
 
     fn deadline_ns(&self, sent: u64) -> u64 {
         let lease_ns = LEASE_MS * 1_000_000;
-        let granted = Granted { b0_ns: self.clock_ns(sent), lease_ns, widen_ns: 0, unbounded: false };
-        granted.first_deadline(Terms { keep: false, hold_ms: LEASE_MS }).ns()
+        let granted = AcceptedGrant { renewal_sent_ns: self.clock_ns(sent), lease_ns, hold_extension_ns: 0, unbounded: false };
+        granted.first_deadline(DisconnectPolicy { keep: false, hold_ms: LEASE_MS }).ns()
     }
 
     /// The cluster hears of a new boot; its runner waits until the old one has been silent for long enough (P8).

@@ -210,7 +210,7 @@ impl<'a> Attachment<'a> {
             self.notice = Some(notice);
             self.screen.display.set_notice(text);
         } else {
-            view::tell(text);
+            view::print_message(text);
         }
     }
 
@@ -243,7 +243,7 @@ impl<'a> Attachment<'a> {
         match refusal {
             Some(refusal) => self.show_notice(&refusal),
             None if self.screen.is_lent() => self.screen.display.set_question(&overlay),
-            None => overlay.lines().for_each(|line| view::tell(line.trim_end())),
+            None => overlay.lines().for_each(|line| view::print_message(line.trim_end())),
         }
     }
 
@@ -278,7 +278,7 @@ impl<'a> Attachment<'a> {
             }
             AttachAction::Show { data, stderr, lost } => {
                 if lost > 0 && self.options.raw {
-                    view::tell(&format!(
+                    view::print_message(&format!(
                         "{lost} bytes are missing here: they are no longer in the runner's log"
                     ));
                 }
@@ -334,7 +334,7 @@ impl<'a> Attachment<'a> {
         self.tty = ready.tty;
         if std::mem::take(&mut self.is_loss_reported) {
             if !self.screen.is_lent() {
-                view::tell("connected again");
+                view::print_message("connected again");
             }
             if matches!(self.notice, Some(Notice::Lost)) {
                 self.end_notice();
@@ -353,7 +353,7 @@ impl<'a> Attachment<'a> {
             return Ok(());
         }
         if !ready.driver && !ready.driver_name.is_empty() {
-            view::tell(&format!("{} drives; you watch", ready.driver_name));
+            view::print_message(&format!("{} drives; you watch", ready.driver_name));
         }
         self.screen.lend()
     }

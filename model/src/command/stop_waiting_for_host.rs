@@ -19,14 +19,13 @@ use super::report::known_host;
 
 /// Stops waiting for this host's list.
 #[derive(Debug, Clone, PartialEq, Eq)]
-// RENAME: StopWaitingForHost
-pub struct ForgoList {
+pub struct StopWaitingForHost {
     pub host: HostId,
     /// How long the leader has had no renewal from this host, measured by its own clock and within its term.
     pub waited_ms: u64,
 }
 
-impl CommandHandler for ForgoList {
+impl CommandHandler for StopWaitingForHost {
     const NAME: &'static str = "forgo_list";
     const ALLOWED_SENDERS: Senders = Senders::System;
     const NEEDS_TERM: bool = true;
@@ -103,7 +102,7 @@ mod tests {
     }
 
     fn stop_waiting(lab: &mut Lab, host: HostId, waited_ms: u64) -> Result<Reply, Rejected> {
-        lab.system(Command::ForgoList(ForgoList { host, waited_ms }))
+        lab.system(Command::StopWaitingForHost(StopWaitingForHost { host, waited_ms }))
     }
 
     #[test]
