@@ -27,7 +27,7 @@ use crate::runner::Host;
 use crate::sessions::{self, Sessions};
 use crate::shell::{self, Ending, Shell};
 use crate::sockets::{launcher, socket_dir};
-use crate::supervisor::{Core, HaltCause, Identity, FailoverRequest};
+use crate::supervisor::{Core, FailoverRequest, HaltCause, Identity};
 use crate::{host, retention, systemd};
 
 /// The limit of open files to ask for: one for each runner, and some for attached clients. The usual soft limit of 1024 would allow

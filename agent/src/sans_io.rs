@@ -2,7 +2,7 @@
 //! `chaos/sim` runs them in virtual time; the real agent calls the same code.
 
 pub use crate::link::REDIAL_INTERVAL_MAX;
-pub use crate::link::followed::{proves_quorum, may_switch_incarnation};
+pub use crate::link::followed::{may_switch_incarnation, proves_quorum};
 pub use crate::missing_intents::MissingIntents;
 pub use crate::runner::DeadShim;
 pub use crate::shell::connection_numbers::highest_used_connection;

@@ -9,7 +9,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::audit;
 use crate::changes::Changes;
-use crate::command::{BATCH_MAX, NEWEST_CLUSTER_VERSION, Command, VERSION_6, Success};
+use crate::command::{BATCH_MAX, Command, NEWEST_CLUSTER_VERSION, Success, VERSION_6};
 use crate::dedup::{self, DedupRecord, StoredReply, v7_time};
 use crate::entry::{Entry, LogPosition};
 use crate::event::EventKind;

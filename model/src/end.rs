@@ -184,7 +184,10 @@ pub(crate) fn decide(runner: &RunnerRecord, end: &End, now: Millis) -> Next {
                 _ => format!("{}; again in {} s", end.reason, delay_ms / 1000),
             };
             let setbacks = before.involuntary_restarts.saturating_add(1);
-            Next::Again { retry: Retry { involuntary_restarts: setbacks, ..before }.after(now, delay_ms), why }
+            Next::Again {
+                retry: Retry { involuntary_restarts: setbacks, ..before }.after(now, delay_ms),
+                why,
+            }
         }
         Action::Policy => by_policy(runner, end, before, now),
     }

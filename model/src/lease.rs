@@ -208,7 +208,8 @@ pub fn grant_terms(state: &State, host: HostId) -> Option<GrantTerms> {
     let host = state.host(host).filter(|host| host.state != HostState::Removed)?;
     let HostLease { ttl_ms, bound, widened_ms } = host.lease;
     // Never grant more than the extension in the host's row, because a fence waits only that long.
-    let widen_ms = state.cluster().map_or(0, |cluster| cluster.maintenance_extension_ms(state.now())).min(widened_ms);
+    let widen_ms =
+        state.cluster().map_or(0, |cluster| cluster.maintenance_extension_ms(state.now())).min(widened_ms);
     let maintenance = state.cluster().and_then(|cluster| cluster.maintenance).map_or(0, |m| m.at);
     let extension_expired = widened_ms > 0 && widen_ms == 0;
     let lower = bound == LeaseBound::Bounding || (bound == LeaseBound::Bounded && extension_expired);

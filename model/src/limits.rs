@@ -143,11 +143,8 @@ fn check_size(state: &State, field: &str, what: &str, size: usize, max: usize) -
     if size <= max {
         return Ok(());
     }
-    let more = if state.is_at(VERSION_6) {
-        ""
-    } else {
-        "; more is possible after `stratavore cluster finalize`"
-    };
+    let more =
+        if state.is_at(VERSION_6) { "" } else { "; more is possible after `stratavore cluster finalize`" };
     let next = format!("put large input into a file, and pass its name{more}");
     Err(Rejected::bad_argument(field, format!("{what} is {size}, more than {max}"), next))
 }

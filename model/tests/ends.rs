@@ -395,7 +395,8 @@ fn p9_restartable_work_survives_outages_and_shutdowns_and_hosts_that_cannot_star
                 let epoch = lab.assign(runner, a).unwrap();
                 lab.report(a, vec![ended(&lab, runner, epoch, because(reason))]).unwrap();
                 let record = lab.state.runner(runner).unwrap();
-                let left = record.backoff_until(lab.state.now()).map_or(0, |until| until.since(lab.state.now()));
+                let left =
+                    record.backoff_until(lab.state.now()).map_or(0, |until| until.since(lab.state.now()));
                 assert_eq!((record.state, left), (RunnerState::Pending, wait), "{reason} {policy:?}");
                 lab.pass(wait);
             }

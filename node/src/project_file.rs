@@ -104,7 +104,9 @@ impl ProjectFiles {
             stream_header::Request::ProjectFile(v1::ProjectFileStream { directory: directory.into() });
         let (requests, replies) = route.open(host, person, stream).await.ok()?;
         requests.finish();
-        let host_stream_reply::Reply::ProjectFile(reply) = replies.single_reply().await.ok()? else { return None };
+        let host_stream_reply::Reply::ProjectFile(reply) = replies.single_reply().await.ok()? else {
+            return None;
+        };
         reply.has_directory.then_some((name, reply))
     }
 }

@@ -2,10 +2,10 @@
 //! The node's own tasks call the same functions.
 
 pub use crate::health::clock::{Clocks, is_off};
-pub use crate::hosts::sent_state::{NewConnection, SentState, ChangedRunners};
+pub use crate::hosts::sent_state::{ChangedRunners, NewConnection, SentState};
 pub use crate::hosts::welcome::Periods;
 pub use crate::leader::judge::{RenewalDecision, RenewalReply, decide_renewal};
-pub use crate::leader::lease::{HostView, Leases, Moment, Renewal, RenewalAnswer, LeaseState};
+pub use crate::leader::lease::{HostView, LeaseState, Leases, Moment, Renewal, RenewalAnswer};
 pub use crate::leader::membership::{Members, MembershipChange};
 pub use crate::leader::planning_input::{FORGOTTEN_HOSTS_WAIT, QueuePlan, StateClock, plan_queue};
 pub use crate::leader::speculative::placements;

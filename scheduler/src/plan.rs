@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use stratavore_model::command::PLACEMENTS_MAX;
-use stratavore_model::{HostId, Millis, Need, ProjectName, VERSION_6, RunnerId};
+use stratavore_model::{HostId, Millis, Need, ProjectName, RunnerId, VERSION_6};
 
 use crate::batch;
 use crate::filter::Reason;

@@ -304,8 +304,9 @@ pub(crate) struct Nominees(BTreeMap<HostId, Vec<RunnerId>>);
 impl Nominees {
     pub(crate) fn of(state: &State) -> Self {
         let mut nominated: Vec<_> = state.nominated().collect();
-        nominated
-            .retain(|runner| !parking::waits_for_budget(state, runner) && !state.may_run_on_unlisted_host(runner));
+        nominated.retain(|runner| {
+            !parking::waits_for_budget(state, runner) && !state.may_run_on_unlisted_host(runner)
+        });
         nominated.sort_by_key(|runner| (Reverse(runner.spec.priority), runner.queued));
         let mut nominees = Self::default();
         if nominated.is_empty() {

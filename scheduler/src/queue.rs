@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 
 use stratavore_model::constraints::{Amounts, adjust_amounts};
 use stratavore_model::queue::InOrder;
-use stratavore_model::{HostState, Millis, Need, QueuePlace, VERSION_6, RunnerRecord, State};
+use stratavore_model::{HostState, Millis, Need, QueuePlace, RunnerRecord, State, VERSION_6};
 
 use crate::plan::QUOTA_WAITERS_MAX;
 use crate::reservation::RESERVE_AFTER_MS;

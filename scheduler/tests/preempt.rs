@@ -13,7 +13,7 @@ use stratavore_model::command::{
 };
 use stratavore_model::parking::{PROTECTED_MS, QUIET_MS};
 use stratavore_model::session::{self, Summary};
-use stratavore_model::spending::{GrantRequest, Cost, GLOBAL, Period, Unit, UsageReport, Window};
+use stratavore_model::spending::{Cost, GLOBAL, GrantRequest, Period, Unit, UsageReport, Window};
 use stratavore_model::{Command, Exit, HostId, RunnerId, RunnerRecord, RunnerState, SessionSpec};
 use stratavore_scheduler::preempt::preemptions;
 use stratavore_scheduler::{View, explain, plan};

@@ -254,7 +254,9 @@ mod tests {
         let lengths = [0, 1, BLOB_BYTES - 1, BLOB_BYTES, BLOB_BYTES + 1, 2 * BLOB_BYTES + 5];
         let pieces = lengths.map(|length| ["\"", " ", "é", ""].map(|end| "A".repeat(length) + end));
         let pieces = pieces.as_flattened();
-        for (first, second) in pieces.iter().flat_map(|first| pieces.iter().map(move |second| (first, second))) {
+        for (first, second) in
+            pieces.iter().flat_map(|first| pieces.iter().map(move |second| (first, second)))
+        {
             let body = [first, second, first].map(String::as_str).concat();
             let blobs = body.split('"').filter(|text| text.is_ascii() && !text.contains(' '));
             let expected: usize = blobs.map(|blob| blob.len().saturating_sub(BLOB_BYTES)).sum();

@@ -55,13 +55,13 @@ impl Failover {
 
     /// Whether a new failover of `kind` must replace this one. Only a failover from an unresponsive node also redials that same node.
     pub(super) fn is_superseded_by(&self, kind: FailoverCause) -> bool {
-        self.kind != MoveKind::Unresponsive && kind == MoveKind::Unresponsive
+        self.kind != FailoverCause::Unresponsive && kind == FailoverCause::Unresponsive
     }
 
     /// Whether this failover can be cancelled now that the current link has answered a renewal. That is so if it began because the link
     /// was unresponsive, and it has not sent a hello yet (rule P14).
     pub(super) fn is_obsolete(&self) -> bool {
-        self.kind == MoveKind::Unresponsive && !self.has_sent_hello()
+        self.kind == FailoverCause::Unresponsive && !self.has_sent_hello()
     }
 
     /// Whether a hello has been sent since the current link was established.
@@ -80,9 +80,9 @@ async fn find_node(
     loop {
         let mut order = choose::order(&dialer.trust.nodes, Some(current));
         // A node that has no leader or is stopping would be no better on a new connection.
-        order.retain(|node| kind == MoveKind::Unresponsive || node.id != current);
+        order.retain(|node| kind == FailoverCause::Unresponsive || node.id != current);
         if let Some(welcomed) = dialer.dial_round(order, &hello_sent).await? {
-            if kind == MoveKind::NodeStopping {
+            if kind == FailoverCause::NodeStopping {
                 return Ok(Box::new(welcomed));
             }
             if let Some(tested) = test_with_renewal(&dialer, welcomed).await {

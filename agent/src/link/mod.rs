@@ -29,7 +29,7 @@ use crate::data_dir::DataDir;
 use crate::membership::Trust;
 use crate::sessions::Sessions;
 use crate::shell::Input;
-use crate::supervisor::{FailoverRequest, FailoverCause};
+use crate::supervisor::{FailoverCause, FailoverRequest};
 use backoff::{Backoff, STABLE_AFTER};
 use dial::{Dialer, Revoked, Welcomed};
 use failover::Failover;
@@ -224,7 +224,7 @@ impl Link {
             end = link.ended() => LinkUpdate::Ended(end),
             Some(requested) = parts.failover_requests.recv() => LinkUpdate::Move(requested),
             () = liveness.unresponsive() => {
-                LinkUpdate::Move(FailoverRequest { reason: "the node does not respond".into(), kind: MoveKind::Unresponsive })
+                LinkUpdate::Move(FailoverRequest { reason: "the node does not respond".into(), kind: FailoverCause::Unresponsive })
             }
             found = found => LinkUpdate::Found(found),
             Ok(()) = link.granted.changed() => LinkUpdate::Granted(Duration::from_millis((*link.granted.borrow()).into())),

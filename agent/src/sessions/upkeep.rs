@@ -45,7 +45,8 @@ pub(super) async fn run(sessions: Arc<Sessions>, initial_features: Vec<String>) 
             reported_features.clone_from(&initial_features);
         }
         let dir = sessions.registry.dir().clone();
-        let scanned = blocking(move || Ok((SessionDir::all(&dir), Disk::new(dir.root()).bytes_to_free() > 0))).await;
+        let scanned =
+            blocking(move || Ok((SessionDir::all(&dir), Disk::new(dir.root()).bytes_to_free() > 0))).await;
         let Ok((session_dirs, is_disk_full)) = scanned else { continue };
         let words = programs.features(&sessions.config.programs).await;
         if words != reported_features

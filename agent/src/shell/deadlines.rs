@@ -15,7 +15,7 @@ use super::runner::Context;
 use crate::epoch::RunnerKey;
 use crate::runner::ClientError;
 use crate::shim::wire;
-use crate::supervisor::{Deadline, RunnerEvent, ShimLease, DisconnectPolicy};
+use crate::supervisor::{Deadline, DisconnectPolicy, RunnerEvent, ShimLease};
 
 /// A deadline to send to a shim. The shim accepts one that is earlier than its current one only with `lower`.
 #[derive(Debug, Clone, Copy)]

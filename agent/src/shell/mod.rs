@@ -36,7 +36,7 @@ use crate::sessions::Sessions;
 use connection_numbers::highest_used_connection;
 use pause_detector::PauseDetector;
 
-use crate::supervisor::{self, Core, Effect, HaltCause, LinkEvent, FailoverRequest, RunnerEvent};
+use crate::supervisor::{self, Core, Effect, FailoverRequest, HaltCause, LinkEvent, RunnerEvent};
 
 /// The capacity of the shell's input queue. Senders wait when it is full; each runner has at most one event in flight.
 pub(crate) const INPUTS_MAX: usize = 1024;

@@ -188,7 +188,8 @@ pub(super) async fn readopt(context: Arc<Context>, key: RunnerKey) {
                     context.send_event(&key, RunnerEvent::Readopted(report)).await;
                 }
                 if let Some(force) = context.stops.due(&key)
-                    && let Err(error) = context.launcher.signal_shim(&context.registry.dir().runner(&key), force)
+                    && let Err(error) =
+                        context.launcher.signal_shim(&context.registry.dir().runner(&key), force)
                 {
                     warn!(runner = %key, %error, "the runner cannot be stopped yet");
                 }

@@ -278,7 +278,12 @@ pub(super) fn start_deadline(core: &Core, start: &v1::RunnerStart) -> Option<Dea
 
 /// Handles a shim's report of its lease, which comes when the agent takes over a running shim, or in answer to [`Effect::SetDeadline`].
 /// `reported` is `None` if the shim did not answer.
-pub(super) fn on_shim_lease(core: &mut Core, key: &RunnerKey, reported: Option<ShimLease>, out: &mut Effects) {
+pub(super) fn on_shim_lease(
+    core: &mut Core,
+    key: &RunnerKey,
+    reported: Option<ShimLease>,
+    out: &mut Effects,
+) {
     let bounding = core.lease.is_bounding();
     let Some(entry) = core.runners.get_mut(key) else { return };
     let lease = &mut entry.lease;

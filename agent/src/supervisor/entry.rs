@@ -5,7 +5,7 @@
 
 use stratavore_proto::v1;
 
-use super::deadline::{RunnerLease, DisconnectPolicy, record_first_running};
+use super::deadline::{DisconnectPolicy, RunnerLease, record_first_running};
 use crate::epoch::RunnerKey;
 
 /// The phase of one epoch on this host. It only moves forward, except that a start that fails returns to `Postponed`.
@@ -86,8 +86,10 @@ impl RunnerEntry {
     /// A fresh entry in `phase`, reported as starting with rev 0.
     pub(crate) fn new(key: &RunnerKey, phase: Phase, start: Option<Box<v1::RunnerStart>>) -> Self {
         let report = blank_report(key, v1::RunnerState::Starting);
-        let lease =
-            start.as_deref().map(|start| RunnerLease::requested(DisconnectPolicy::of_start(start))).unwrap_or_default();
+        let lease = start
+            .as_deref()
+            .map(|start| RunnerLease::requested(DisconnectPolicy::of_start(start)))
+            .unwrap_or_default();
         Self {
             phase,
             want: DesiredState::Run,

@@ -56,7 +56,7 @@ fn p3_a_start_that_a_fence_covers_never_happens() {
 
 #[test]
 fn p17_the_code_of_a_go_away_message_decides_the_failover_cause() {
-    for (code, kind) in [("no_leader", MoveKind::NoLeader), ("stopping", MoveKind::NodeStopping)] {
+    for (code, kind) in [("no_leader", FailoverCause::NoLeader), ("stopping", FailoverCause::NodeStopping)] {
         let (mut world, _) = world_with_runners(0);
         world.deliver(FromNode::GoAway(v1::GoAway { code: code.into(), ..Default::default() }));
         let requested = world

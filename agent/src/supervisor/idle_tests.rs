@@ -10,7 +10,9 @@ use stratavore_proto::v1::node_message::Message as FromNode;
 
 use super::lease_harness::MS;
 use super::world::{identity, key};
-use super::{Core, Effect, Inventory, LinkEvent, Effects, RunnerEvent, on_link, on_message, on_runner, on_tick};
+use super::{
+    Core, Effect, Effects, Inventory, LinkEvent, RunnerEvent, on_link, on_message, on_runner, on_tick,
+};
 use crate::epoch::Epoch;
 
 const IDLE_MS: u32 = 10_000;
@@ -92,7 +94,8 @@ fn p5_an_idle_host_renews_only_as_often_as_its_grant_asks() {
 #[test]
 fn p17_an_idle_host_that_gets_no_answer_fails_over_within_its_lease() {
     let mut core = granted_core(IDLE_MS);
-    let fails_over = |ms: &u64| tick(&mut core, *ms).iter().any(|effect| matches!(effect, Effect::Failover(_)));
+    let fails_over =
+        |ms: &u64| tick(&mut core, *ms).iter().any(|effect| matches!(effect, Effect::Failover(_)));
     assert_eq!((500..60_000).step_by(500).find(fails_over), Some(14_000));
 }
 

@@ -19,7 +19,7 @@ use tracing::warn;
 
 use super::deadline::{AcceptedGrant, all_bounded, bound_all, raise_all};
 use super::desired::start_waiting;
-use super::effect::{Effect, FailoverRequest, FailoverCause};
+use super::effect::{Effect, FailoverCause, FailoverRequest};
 use super::{Core, Effects};
 use crate::epoch::Epoch;
 
@@ -173,7 +173,7 @@ pub(super) fn on_tick(core: &mut Core, now_ns: u64, out: &mut Effects) {
         timers.next_renew_ns = now_ns.saturating_add(timers.renew_ns);
         if timers.unanswered >= UNANSWERED_MAX && timers.unanswered.is_power_of_two() {
             let reason = format!("{} renewals are unanswered", timers.unanswered);
-            out.push(Effect::Failover(FailoverRequest { reason, kind: MoveKind::Unresponsive }));
+            out.push(Effect::Failover(FailoverRequest { reason, kind: FailoverCause::Unresponsive }));
         }
         if core.lease.host_epoch.is_some() {
             timers.unanswered = timers.unanswered.saturating_add(1);
@@ -251,7 +251,12 @@ impl Lease {
     /// because the leader may have answered an earlier renewal from older state (rule P13).
     fn accept_grant(&mut self, grant: &v1::Grant, sent_ns: u64, now_ns: u64) -> AcceptedGrant {
         let newest_ns = self.granted.map_or(sent_ns, |granted| granted.renewal_sent_ns.max(sent_ns));
-        let unextended = AcceptedGrant { renewal_sent_ns: newest_ns, lease_ns: self.lease_ns, hold_extension_ns: 0, unbounded: false };
+        let unextended = AcceptedGrant {
+            renewal_sent_ns: newest_ns,
+            lease_ns: self.lease_ns,
+            hold_extension_ns: 0,
+            unbounded: false,
+        };
         let granted = if grant.bounding {
             self.bounding = Some((now_ns, grant.phase));
             self.extended = false;
@@ -261,7 +266,12 @@ impl Lease {
         } else {
             let widen_ns = grant.widen_ms.saturating_mul(NS_PER_MS);
             self.extended |= grant.unbounded || widen_ns > 0;
-            AcceptedGrant { renewal_sent_ns: sent_ns, hold_extension_ns: widen_ns, unbounded: grant.unbounded, ..unextended }
+            AcceptedGrant {
+                renewal_sent_ns: sent_ns,
+                hold_extension_ns: widen_ns,
+                unbounded: grant.unbounded,
+                ..unextended
+            }
         };
         self.granted = Some(granted);
         granted

@@ -14,10 +14,10 @@ use stratavore_proto::v1;
 use stratavore_proto::v1::agent_message::Message as ToNode;
 use stratavore_proto::v1::node_message::Message as FromNode;
 
-use super::deadline::{Deadline, ShimLease, DisconnectPolicy};
+use super::deadline::{Deadline, DisconnectPolicy, ShimLease};
 use super::world::{identity, key};
 use super::{
-    Core, Effect, Inventory, LinkEvent, Effects, RunnerEvent, blank_report, on_link, on_message, on_runner,
+    Core, Effect, Effects, Inventory, LinkEvent, RunnerEvent, blank_report, on_link, on_message, on_runner,
 };
 use crate::epoch::{Epoch, RunnerKey};
 

@@ -11,10 +11,10 @@ use stratavore_proto::v1::node_message::Message;
 use tracing::{debug, info, warn};
 
 use super::desired::{drop_partial, on_desired};
-use super::effect::{Effect, HaltCause, FailoverRequest, FailoverCause};
+use super::effect::{Effect, FailoverCause, FailoverRequest, HaltCause};
 use super::entry::{DesiredState, is_final};
 use super::halt::{execute_stop, finish_when_done, on_halt};
-use super::{Core, LIST_BYTES_MAX, Effects, lease, runner};
+use super::{Core, Effects, LIST_BYTES_MAX, lease, runner};
 use crate::epoch::RunnerKey;
 
 /// Reason recorded for runners that a fence covers (rule P7 in docs/protocol.md).
@@ -153,7 +153,11 @@ pub fn on_message(core: &mut Core, message: Message, now_ns: u64, out: &mut Effe
         Message::GoAway(go_away) if go_away.code == CODE_REPLACED => {}
         Message::GoAway(go_away) => {
             info!(reason = go_away.reason, "the gateway asks this agent to move");
-            let kind = if go_away.code == CODE_STOPPING { MoveKind::NodeStopping } else { MoveKind::NoLeader };
+            let kind = if go_away.code == CODE_STOPPING {
+                FailoverCause::NodeStopping
+            } else {
+                FailoverCause::NoLeader
+            };
             out.push(Effect::Failover(FailoverRequest { reason: go_away.reason, kind }));
         }
         Message::Refused(refused) => on_refused(core, &refused, out),

@@ -41,8 +41,8 @@ use stratavore_proto::frame::FRAME_BYTES_MAX;
 use stratavore_proto::v1;
 use tracing::warn;
 
-pub use deadline::{Deadline, AcceptedGrant, ShimLease, DisconnectPolicy};
-pub use effect::{Effect, HaltCause, FailoverRequest, FailoverCause, RunnerEvent};
+pub use deadline::{AcceptedGrant, Deadline, DisconnectPolicy, ShimLease};
+pub use effect::{Effect, FailoverCause, FailoverRequest, HaltCause, RunnerEvent};
 pub use entry::blank_report;
 pub use halt::on_halt;
 pub use link::{LinkEvent, on_link, on_message};

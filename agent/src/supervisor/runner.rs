@@ -22,7 +22,9 @@ pub fn on_runner(core: &mut Core, key: &RunnerKey, event: RunnerEvent, out: &mut
     match event {
         RunnerEvent::IntentRecorded => on_intent_recorded(core, key, out),
         RunnerEvent::IntentFailed { cause } => postpone(core, key, Phase::RecordingIntent, &cause),
-        RunnerEvent::Observed(report) | RunnerEvent::EndedUnstarted(report) => on_observed(core, key, report, out),
+        RunnerEvent::Observed(report) | RunnerEvent::EndedUnstarted(report) => {
+            on_observed(core, key, report, out)
+        }
         RunnerEvent::Readopted(report) => {
             // A stop request may have been lost with the connection to the shim. Sending it again is harmless.
             if let Some(entry) = core.runners.get_mut(key) {

@@ -14,8 +14,8 @@ use stratavore_proto::v1::node_message::Message as FromNode;
 
 use super::entry::is_final;
 use super::{
-    Core, Effect, HaltCause, Identity, Inventory, LinkEvent, Effects, RunnerEvent, blank_report, on_disk, on_halt,
-    on_link, on_message, on_runner, on_tick,
+    Core, Effect, Effects, HaltCause, Identity, Inventory, LinkEvent, RunnerEvent, blank_report, on_disk,
+    on_halt, on_link, on_message, on_runner, on_tick,
 };
 use crate::epoch::{Epoch, RunnerKey};
 

@@ -5,7 +5,7 @@ use stratavore_model::command::{
     RemoveHost, RemoveNode, Restart, Selector, SetMaintenance, SetQuota,
 };
 use stratavore_model::{
-    NEWEST_CLUSTER_VERSION, Command, Epoch, HostId, HostRecord, HostState, OnDisconnect, RestartPolicy, Role,
+    Command, Epoch, HostId, HostRecord, HostState, NEWEST_CLUSTER_VERSION, OnDisconnect, RestartPolicy, Role,
     RunnerId, RunnerRecord, RunnerSpec, State,
 };
 

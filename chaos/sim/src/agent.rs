@@ -7,8 +7,8 @@ use stratavore_agent::epoch::RunnerKey;
 use stratavore_agent::sans_io::{DeadShim, Deadlines, MissingIntents};
 use stratavore_agent::shim::wire;
 use stratavore_agent::supervisor::{
-    Core, Deadline, Effect, Identity, Inventory, LinkEvent, Effects, RunnerEvent, on_link, on_message, on_runner,
-    on_tick,
+    Core, Deadline, Effect, Effects, Identity, Inventory, LinkEvent, RunnerEvent, on_link, on_message,
+    on_runner, on_tick,
 };
 use stratavore_proto::v1;
 use stratavore_proto::v1::{agent_message, node_message};

@@ -2,7 +2,7 @@
 //! they are simulated here instead of using the agent's socket code.
 
 use stratavore_agent::sans_io::proves_quorum;
-use stratavore_agent::supervisor::{LinkEvent, FailoverCause};
+use stratavore_agent::supervisor::{FailoverCause, LinkEvent};
 use stratavore_model::query::Admission;
 use stratavore_proto::v1;
 use stratavore_proto::v1::{agent_message, node_message};
@@ -43,7 +43,7 @@ impl World {
         let Some(agent) = &mut self.machines[machine].agent else { return };
         agent.tries += 1;
         let (tries, mut node) = (agent.tries, (machine + usize::try_from(agent.tries).unwrap_or(0)) % nodes);
-        if kind.is_some_and(|kind| kind != MoveKind::Unresponsive) && avoid == Some(node) {
+        if kind.is_some_and(|kind| kind != FailoverCause::Unresponsive) && avoid == Some(node) {
             node = (node + 1) % nodes;
         }
         // No agent is told about a removed node.
@@ -204,7 +204,7 @@ impl World {
                 }
                 let host_epoch = welcome.host_epoch;
                 search.welcome = Some(Box::new(welcome));
-                let proven = matches!(search.kind, None | Some(MoveKind::NodeStopping));
+                let proven = matches!(search.kind, None | Some(FailoverCause::NodeStopping));
                 let renewal = if proven { None } else { agent.core.renewal(now_ns) };
                 match renewal.filter(|renewal| renewal.host_epoch == host_epoch) {
                     Some(renewal) => self.tell_node(link, agent_message::Message::Renewal(renewal)),

@@ -92,8 +92,7 @@ impl World {
         let subject = &self.machines[machine];
         let ordered = subject.disk.dirs.values().any(|dir| dir.identity.is_none() && dir.record.is_none());
         let state = &self.log.mirror;
-        let calm =
-            !ordered && !self.has_news(machine) && state.is_at(VERSION_6) && state.hosts_present() > 1;
+        let calm = !ordered && !self.has_news(machine) && state.is_at(VERSION_6) && state.hosts_present() > 1;
         if calm && subject.powered && !subject.retired && !subject.cloned {
             self.clone_machine(machine, COPYING);
             if let Some(copy) = self.machines.last_mut() {

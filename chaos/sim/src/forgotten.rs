@@ -4,8 +4,7 @@
 use stratavore_model::command::{Joiner, NoteForgotten, RedeemToken};
 use stratavore_model::query::{Admission, admission};
 use stratavore_model::{
-    Actor, Command, Entry, Epoch, HostId, VERSION_6, Role, RunnerId, SpkiHash, State, TokenRecord,
-    TokenState,
+    Actor, Command, Entry, Epoch, HostId, Role, RunnerId, SpkiHash, State, TokenRecord, TokenState, VERSION_6,
 };
 use stratavore_node::sans_io::FORGOTTEN_HOSTS_WAIT;
 
@@ -115,8 +114,7 @@ impl World {
             // An operator abandoned the host along with its runners.
             Admission::Removed => true,
             Admission::Unknown => {
-                !self.log.mirror.is_at(VERSION_6)
-                    || self.now - self.machines[machine].unheard_at <= waited
+                !self.log.mirror.is_at(VERSION_6) || self.now - self.machines[machine].unheard_at <= waited
             }
         }
     }

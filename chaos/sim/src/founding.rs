@@ -7,8 +7,8 @@ use stratavore_model::command::{
     CreateProject, CreateToken, InitCluster, Joiner, RaiseIncarnation, RedeemToken, SetNodeAddress,
 };
 use stratavore_model::{
-    Actor, NEWEST_CLUSTER_VERSION, Changes, Command, Entry, HostId, LogPosition, Millis, NodeAddresses, Reply, Role,
-    SecretBytes, SpkiHash, State, TokenId,
+    Actor, Changes, Command, Entry, HostId, LogPosition, Millis, NEWEST_CLUSTER_VERSION, NodeAddresses,
+    Reply, Role, SecretBytes, SpkiHash, State, TokenId,
 };
 
 use super::clock::{MS, SECOND};

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use stratavore_model::{Actor, Command, Entry, Epoch, HostId, HostState, Reply, RunnerId};
 use stratavore_node::sans_io::{
-    NewConnection, Periods, RenewalReply as Said, SentState, ChangedRunners, acknowledgement, check_cluster, hello_entry,
-    known_starts, outcome, report_entry,
+    ChangedRunners, NewConnection, Periods, RenewalReply as Said, SentState, acknowledgement, check_cluster,
+    hello_entry, known_starts, outcome, report_entry,
 };
 use stratavore_proto::v1::{self, agent_message, node_message};
 
@@ -118,7 +118,13 @@ impl World {
                 }
                 let subject = &mut self.nodes[node];
                 subject.agents.insert(host, AgentLink { link, host_epoch, connection });
-                let arrival = NewConnection { host, serial: link as u64, host_epoch, known_starts: known, acknowledged };
+                let arrival = NewConnection {
+                    host,
+                    serial: link as u64,
+                    host_epoch,
+                    known_starts: known,
+                    acknowledged,
+                };
                 let messages = subject.sent_state.welcome(&subject.state, subject.applied, arrival, PERIODS);
                 for message in messages {
                     self.tell_agent(link, Word::Down(message));

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use stratavore_model::{
-    HostId, HostRecord, HostState, LeaseBound, Millis, OnDisconnect, VERSION_6, RunnerRecord,
-    RunnerState, Want,
+    HostId, HostRecord, HostState, LeaseBound, Millis, OnDisconnect, RunnerRecord, RunnerState, VERSION_6,
+    Want,
 };
 
 use super::clock::{MS, Ns, SECOND};
@@ -103,7 +103,9 @@ impl World {
         let waits = |runner: &&RunnerRecord| {
             // Before version 6 a name meant the one host that had it at the launch, be it gone by now.
             let may = runner.spec.host.is_empty() || state.is_at(VERSION_6);
-            may && runner.state == RunnerState::Pending && runner.admitted && runner.backoff_until(now).is_none()
+            may && runner.state == RunnerState::Pending
+                && runner.admitted
+                && runner.backoff_until(now).is_none()
         };
         for runner in state.runners().filter(waits) {
             let asked_for = |host: &&&HostRecord| {

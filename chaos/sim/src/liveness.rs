@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use stratavore_model::{
-    HostId, HostRecord, HostState, Millis, OnDisconnect, VERSION_6, RunnerRecord, RunnerState, Want,
+    HostId, HostRecord, HostState, Millis, OnDisconnect, RunnerRecord, RunnerState, VERSION_6, Want,
 };
 use stratavore_node::sans_io::{FORGOTTEN_HOSTS_WAIT, StateClock, plan_queue};
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use stratavore_model::{Changes, Entry, Epoch, HostId, NodeId, Reply, RowKey, RunnerId, SpkiHash, State};
-use stratavore_node::sans_io::{Clocks, Moment, SentState, ChangedRunners};
+use stratavore_node::sans_io::{ChangedRunners, Clocks, Moment, SentState};
 use stratavore_proto::v1;
 
 use super::clients::Question;

@@ -2,7 +2,7 @@
 //! so that one part can be left out without changing the rest.
 
 use stratavore_model::LeaseSettings;
-use stratavore_model::command::{NEWEST_CLUSTER_VERSION, FIRST_RELEASE};
+use stratavore_model::command::{FIRST_RELEASE, NEWEST_CLUSTER_VERSION};
 
 use super::acts::{Act, ActKind};
 use super::clock::{Ns, SECOND};

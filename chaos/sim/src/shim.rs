@@ -2,9 +2,9 @@
 //! state.
 
 use stratavore_agent::epoch::RunnerKey;
-use stratavore_agent::sans_io::{Countdown, ProcessExit, Outcome, ShimState, StopAction, StopSequence};
+use stratavore_agent::sans_io::{Countdown, Outcome, ProcessExit, ShimState, StopAction, StopSequence};
 use stratavore_agent::shim::wire;
-use stratavore_agent::supervisor::{Deadline, RunnerEvent, DisconnectPolicy};
+use stratavore_agent::supervisor::{Deadline, DisconnectPolicy, RunnerEvent};
 use stratavore_proto::v1;
 
 use super::agent::Agent;

@@ -231,7 +231,8 @@ impl Steady {
         let after = self.passed.as_secs_f64() / HOUR as f64;
         let name = entry.command.name();
         let refused = |rejected| format!("{name} is refused after {after:.1} hours: {rejected}");
-        let told = cluster_time_from_refusal(&requests::refused(rejected.clone())).filter(|_| self.ahead_ms > 0);
+        let told =
+            cluster_time_from_refusal(&requests::refused(rejected.clone())).filter(|_| self.ahead_ms > 0);
         let Some(cluster_ms) = told else { return Err(refused(rejected)) };
         let request_id = Some(self.lab.v7(at.since(Millis(cluster_ms))));
         self.lab.apply_entry(&Entry { request_id, ..entry }).reply.into_result().map_err(refused)

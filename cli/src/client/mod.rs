@@ -257,17 +257,18 @@ impl Client {
         let begin = Instant::now();
         loop {
             let left = retry.timeout().saturating_sub(begin.elapsed());
-            let attempt = match tokio::time::timeout(self.attempt_timeout(left), self.attempt_once(&call)).await {
-                Ok(Ok(answer)) => return Ok(answer),
-                Ok(Err(AttemptError::Fatal(failure))) => return Err(CallError::Failed(failure)),
-                Ok(Err(AttemptError::Refused(status))) => Attempt::Refused(status),
-                Ok(Err(AttemptError::Broken(why))) => Attempt::Broken(why),
-                Ok(Err(AttemptError::Unreached(why))) => Attempt::Unreached(why),
-                Err(_) => {
-                    self.disconnect();
-                    Attempt::TimedOut
-                }
-            };
+            let attempt =
+                match tokio::time::timeout(self.attempt_timeout(left), self.attempt_once(&call)).await {
+                    Ok(Ok(answer)) => return Ok(answer),
+                    Ok(Err(AttemptError::Fatal(failure))) => return Err(CallError::Failed(failure)),
+                    Ok(Err(AttemptError::Refused(status))) => Attempt::Refused(status),
+                    Ok(Err(AttemptError::Broken(why))) => Attempt::Broken(why),
+                    Ok(Err(AttemptError::Unreached(why))) => Attempt::Unreached(why),
+                    Err(_) => {
+                        self.disconnect();
+                        Attempt::TimedOut
+                    }
+                };
             self.debug(&format!("{attempt:?}"));
             match retry.after(attempt, begin.elapsed()) {
                 Decision::Fail(failure) => return Err(CallError::Failed(failure)),

@@ -164,7 +164,10 @@ async fn remove(
 
 fn print_removed(app: &App, RemoveNodeResponse { node, changes_ca }: RemoveNodeResponse) -> Result<ExitCode> {
     if let (Some(node), Output::Table) = (&node, app.output()) {
-        view::print_message(&format!("node {} is removed permanently; its data directory can be deleted", node.id));
+        view::print_message(&format!(
+            "node {} is removed permanently; its data directory can be deleted",
+            node.id
+        ));
         if changes_ca {
             view::print_message(
                 "it has the key of the cluster's CA, so the CA is replaced now; unused join tokens become invalid",

@@ -152,6 +152,8 @@ fn progress_reporter(total: u64) -> impl FnMut(usize) {
     let (mut meter, mut done) = (Meter::default(), 0);
     move |more| {
         done += more as u64;
-        meter.line(Instant::now(), "copying", Unit::Bytes, done, total).inspect(|line| view::print_message(line));
+        meter
+            .line(Instant::now(), "copying", Unit::Bytes, done, total)
+            .inspect(|line| view::print_message(line));
     }
 }

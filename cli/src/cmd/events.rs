@@ -49,7 +49,9 @@ pub(crate) async fn run(app: &App, args: EventsArgs) -> Result<ExitCode> {
     if let Some(name) = &args.project
         && crate::read::projects(app, "", true).await?.iter().all(|project| project.name != *name)
     {
-        view::print_message(&format!("there is no project {name:?} at present; stratavore projects lists them"));
+        view::print_message(&format!(
+            "there is no project {name:?} at present; stratavore projects lists them"
+        ));
     }
     let mut opened = false;
     loop {

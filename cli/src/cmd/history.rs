@@ -238,7 +238,9 @@ async fn rebuild(app: &App, take_over: bool) -> Result<ExitCode> {
             client::history(channel).rebuild_history(RebuildHistoryRequest { take_over }).await
         })
         .await?;
-    view::print_message("the leader fills the tables within seconds; stratavore health database says how it goes");
+    view::print_message(
+        "the leader fills the tables within seconds; stratavore health database says how it goes",
+    );
     OK
 }
 

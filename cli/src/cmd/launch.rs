@@ -285,7 +285,10 @@ pub(crate) async fn finish(app: &App, answer: LaunchRunnersResponse, attached: b
     }
     if attached && let [runner] = answer.runners.as_slice() {
         if !queued.is_empty() {
-            view::print_message(&format!("{} waits: {queued}; why: stratavore explain {}", runner.name, runner.name));
+            view::print_message(&format!(
+                "{} waits: {queued}; why: stratavore explain {}",
+                runner.name, runner.name
+            ));
         }
         let attach = Box::pin(attach::to_launched(app, runner, !queued.is_empty()));
         return attach.await.inspect(|_| tuning::repeat_warnings());

@@ -82,7 +82,10 @@ pub(crate) async fn run(app: &App, mut args: LoginArgs) -> Result<ExitCode> {
     saved.map_err(|error| Failure::new(Exit::Generic, "cannot write the context").cause(chain(&error)))?;
     // The key is in the context now; a leftover file would only be a second copy of it.
     std::fs::remove_file(&key_file).ok();
-    view::print_message(&format!("logged in to cluster {} as {} (context {name})", answer.cluster_id, answer.name));
+    view::print_message(&format!(
+        "logged in to cluster {} as {} (context {name})",
+        answer.cluster_id, answer.name
+    ));
     view::print_message("next: stratavore status");
     OK
 }

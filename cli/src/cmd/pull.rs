@@ -48,7 +48,11 @@ pub(crate) async fn run(app: &App, args: PullArgs) -> Result<ExitCode> {
 
 /// Pulls into the repository that contains the directory `here`, or into a new directory. Returns a description of the result, as
 /// a sentence and as JSON fields.
-pub(super) async fn pull_session(app: &App, here: &Path, args: PullArgs) -> Result<(String, serde_json::Value)> {
+pub(super) async fn pull_session(
+    app: &App,
+    here: &Path,
+    args: PullArgs,
+) -> Result<(String, serde_json::Value)> {
     let session = session::get(app, &args.session).await?;
     let mut content = content::read_fresh(app, &session, args.conversation).await?;
     let (mut summary_text, mut fields) = (
@@ -116,7 +120,10 @@ pub(crate) async fn as_branch(
         }
     });
     let pulled = pulled.await?;
-    pulled.iter().flat_map(|pulled| &pulled.notes).for_each(|note| view::print_message(&filter::one_line(note)));
+    pulled
+        .iter()
+        .flat_map(|pulled| &pulled.notes)
+        .for_each(|note| view::print_message(&filter::one_line(note)));
     Ok(pulled)
 }
 

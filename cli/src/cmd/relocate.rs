@@ -84,7 +84,8 @@ pub(super) async fn move_session(
     let moved =
         Box::pin(poll_until(app, &session, &format!("its start on {target}"), notify, has_arrived)).await?;
     if host.is_none_or(|host| host.name != moved.host) || (!moved.live && moved.state == "failed") {
-        let cause = format!("it is {} on {}: {}", moved.state, moved.host, view::session::status_line(&moved));
+        let cause =
+            format!("it is {} on {}: {}", moved.state, moved.host, view::session::status_line(&moved));
         return Err(Failure::new(Exit::Generic, format!("cannot {operation}"))
             .cause(cause)
             .next(format!("stratavore logs {}", moved.runner)));

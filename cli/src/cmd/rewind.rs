@@ -24,7 +24,8 @@ pub(crate) struct RewindArgs {
 
 pub(crate) async fn run(app: &App, args: RewindArgs) -> Result<ExitCode> {
     let session = session::get_or_adopt(app, &args.session).await?;
-    let turn = content::read_fresh(app, &session, false).await?.checkpoint_of_turn(&session, Some(args.to))?.turn;
+    let turn =
+        content::read_fresh(app, &session, false).await?.checkpoint_of_turn(&session, Some(args.to))?.turn;
     tunnel::run_on_host(app, &session, Purpose::Rewind(turn)).await?;
     view::session::print(app.output(), &[session::get(app, &session.id).await?])?;
     view::print_message(&format!(

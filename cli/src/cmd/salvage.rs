@@ -75,8 +75,11 @@ pub(crate) async fn run(app: &App, args: SalvageArgs) -> Result<ExitCode> {
         }
         Action::Export { item, dir } => {
             let (session, end) = find(app, &item).await?;
-            let checkpoint =
-                content::read_until(app, &session, end).await?.checkpoint_of_turn(&session, None)?.checkpoint.clone();
+            let checkpoint = content::read_until(app, &session, end)
+                .await?
+                .checkpoint_of_turn(&session, None)?
+                .checkpoint
+                .clone();
             tree::restore(app, &session, checkpoint, &dir).await?;
             let fields = serde_json::json!({"session": session.id, "directory": dir.to_string_lossy()});
             view::session::print_outcome(
@@ -133,7 +136,13 @@ async fn items(app: &App, session: &Session, always_read_records: bool) -> Resul
         for mut late in content::read_late(app, session).await? {
             let suffix = format!("@late-{}", view::event::epoch_text(&names::epoch(late.end.epoch)));
             let last = late.messages.pop().map(|said| said.text).unwrap_or_default();
-            all.push(item(suffix, "late", Some(late.end), late.checkpoints.last().map(|(_, mark)| mark), last));
+            all.push(item(
+                suffix,
+                "late",
+                Some(late.end),
+                late.checkpoints.last().map(|(_, mark)| mark),
+                last,
+            ));
         }
         let marks = content::read(app, session, false).await?.checkpoints;
         for (n, (end, mark)) in (1..).zip(marks.iter().filter(|(_, mark)| mark.why == Why::BeforeRewind)) {

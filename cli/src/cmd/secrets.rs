@@ -82,8 +82,8 @@ pub(crate) async fn run(app: &App, args: SecretsArgs) -> Result<ExitCode> {
     view::list(app.output(), "SecretList", secrets.iter().map(item).collect(), || {
         let mut table = Table::new(&["NAME", "FOR", "AGE"]);
         for secret in &secrets {
-            let holder =
-                non_empty(&secret.project).map_or_else(|| "you".into(), |project| format!("project {project}"));
+            let holder = non_empty(&secret.project)
+                .map_or_else(|| "you".into(), |project| format!("project {project}"));
             table.row(vec![
                 secret.name.as_str().into(),
                 holder.into(),

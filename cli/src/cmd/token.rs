@@ -131,7 +131,9 @@ async fn print_created(app: &App, spec: TokenSpec) -> Result<ExitCode> {
     }
     view::print(&format!("{}\n{line}\n", text.as_str()))?;
     let until = view::time::rfc3339(info.expires_at_unix_ms).unwrap_or_default();
-    view::print_message(&format!("valid once, until {until}; shown only now. The second line joins with it."));
+    view::print_message(&format!(
+        "valid once, until {until}; shown only now. The second line joins with it."
+    ));
     OK
 }
 

@@ -49,7 +49,9 @@ pub(crate) async fn run(app: &App, args: TokensArgs) -> Result<ExitCode> {
         view::print_message("the bill is kept by days of UTC: each day that the span touches counts whole");
     }
     if bill.incomplete {
-        view::print_message("the oldest days are kept only as sums by project and model, which --since leaves out");
+        view::print_message(
+            "the oldest days are kept only as sums by project and model, which --since leaves out",
+        );
     }
     if !bill.unpriced_models.is_empty() {
         let models = &bill.unpriced_models;

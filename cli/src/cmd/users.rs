@@ -115,7 +115,9 @@ pub(crate) async fn run(app: &App, args: UsersArgs) -> Result<ExitCode> {
                     .await
             };
             app.client()?.mutate(&format!("remove {user}"), request_id, call).await?;
-            view::print_message(&format!("{user} is removed; their runners and sessions stay with their projects"));
+            view::print_message(&format!(
+                "{user} is removed; their runners and sessions stay with their projects"
+            ));
         }
     }
     OK

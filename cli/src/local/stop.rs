@@ -87,7 +87,9 @@ pub(crate) async fn stop_all(
 fn tolerate_read_only(written: std::io::Result<()>) -> std::io::Result<()> {
     match written {
         Err(error) if error.kind() == std::io::ErrorKind::ReadOnlyFilesystem => {
-            view::print_message("the file system is read-only: the next up may report the stopped runners as lost");
+            view::print_message(
+                "the file system is read-only: the next up may report the stopped runners as lost",
+            );
             Ok(())
         }
         written => written,
@@ -138,7 +140,9 @@ async fn kill_matching(app: &App, matches: impl Fn(&Runner) -> bool) -> Result<(
 async fn stop_node(node: &Member) -> Result<()> {
     let Some(process) = node.alive() else { return Ok(()) };
     match process.stop(NODE_GRACE).await {
-        Ok(Stopped::Killed) => view::print_message(&format!("{} did not end by itself and was killed", node.name)),
+        Ok(Stopped::Killed) => {
+            view::print_message(&format!("{} did not end by itself and was killed", node.name))
+        }
         Ok(Stopped::ByItself) => {}
         Err(error) => return Err(cannot_stop(&node.name, &error)),
     }
@@ -242,7 +246,10 @@ fn keep_sessions(layout: &Layout) -> std::io::Result<()> {
         }
     }
     if kept.exists() {
-        view::print_message(&format!("the trees and transcripts of its sessions are kept in {}", kept.display()));
+        view::print_message(&format!(
+            "the trees and transcripts of its sessions are kept in {}",
+            kept.display()
+        ));
     }
     Ok(())
 }

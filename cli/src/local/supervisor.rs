@@ -198,7 +198,9 @@ impl Supervisor {
         let Some(state) = self.states.get_mut(name) else { return };
         let ran = state.started.take().map_or(Duration::ZERO, |started| started.elapsed());
         if self.record.members().any(|member| member.name == name && member.is_removed()) {
-            return view::print_message(&format!("{name} was removed from the cluster and is not started again"));
+            return view::print_message(&format!(
+                "{name} was removed from the cluster and is not started again"
+            ));
         }
         let pause = state.backoff.after(ran);
         state.start_at = Some(TokioInstant::now() + pause);

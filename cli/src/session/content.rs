@@ -61,7 +61,9 @@ pub(crate) async fn read_fresh(app: &App, session: &Session, with_files: bool) -
         None
     };
     let content = read(app, session, with_files).await?;
-    if let Some((_, mark)) = content.checkpoints.last().filter(|_| failed.is_some() || session.state == "lost") {
+    if let Some((_, mark)) =
+        content.checkpoints.last().filter(|_| failed.is_some() || session.state == "lost")
+    {
         let (age, turn) = (view::time::age(mark.at_ms.try_into().unwrap_or(0)), mark.turn);
         view::print_message(&format!(
             "its host cannot store the present files: these are {age} old, from after turn {turn}"

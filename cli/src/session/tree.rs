@@ -98,7 +98,8 @@ pub(crate) async fn send(app: &App, trees: Trees<'_>, tree: PathBuf, turn: u32) 
             progress,
         )
     };
-    let taken = scratch.run_blocking(&doing, take).await?.ok_or_else(|| cannot(&doing)("it gave no checkpoint"))?;
+    let taken =
+        scratch.run_blocking(&doing, take).await?.ok_or_else(|| cannot(&doing)("it gave no checkpoint"))?;
     trees.send(&store, &scratch.vault, &taken).await?;
     warn_about_omitted_files(&taken.checkpoint);
     Ok(Mark { turn, why: Why::Start, at_ms: now_ms(), checkpoint: taken.checkpoint })

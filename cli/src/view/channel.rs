@@ -11,7 +11,8 @@ use crate::args::Output;
 use crate::errors::Result;
 
 fn item(channel: &NotifyChannel, new_secret: Option<&str>) -> Value {
-    let failure = |why: &str, since| non_empty(why).map(|why| json!({"why": why, "since": time::rfc3339(since)}));
+    let failure =
+        |why: &str, since| non_empty(why).map(|why| json!({"why": why, "since": time::rfc3339(since)}));
     let mut item = json!({
         "name": channel.name,
         "owner": channel.owner,

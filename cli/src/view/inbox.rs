@@ -213,8 +213,8 @@ pub(crate) fn policies(output: Output, policies: &[Policy]) -> Result<()> {
             } else {
                 format!("{} (lacks the role)", policy.created_by)
             };
-            let [project, pattern] =
-                [&policy.project, &policy.pattern].map(|text| non_empty(text).unwrap_or_else(|| "(any)".into()));
+            let [project, pattern] = [&policy.project, &policy.pattern]
+                .map(|text| non_empty(text).unwrap_or_else(|| "(any)".into()));
             table.row(
                 [&policy.id, &project, &policy.choice, &policy.tool, &by, &pattern].map(Into::into).into(),
             );

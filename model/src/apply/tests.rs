@@ -31,7 +31,7 @@ fn panicking(
 }
 
 #[test]
-fn p23_a_panic_leaves_nothing_but_the_alarm() {
+fn p23_a_panic_is_rolled_back_and_emits_an_alert() {
     let mut lab = Lab::new();
     let host = lab.host("a", 4);
     lab.create_project("web", 2).unwrap();
@@ -187,7 +187,7 @@ impl CreateProjects {
 }
 
 #[test]
-fn p18_strangers_and_removed_identities_may_nothing() {
+fn p18_unknown_and_unauthorized_actors_are_refused() {
     let mut lab = Lab::new();
     let unknown_user = Actor::User("mallory".parse().unwrap());
     let refused = lab.apply(unknown_user, None, quota("web", 1)).reply;
@@ -217,7 +217,7 @@ fn apply_batch_with_entry_ahead(lab: &mut Lab, ahead_ms: u64) {
 }
 
 #[test]
-fn p4_the_stamp_of_the_whole_counts_for_every_part() {
+fn p4_the_timestamp_of_a_batch_applies_to_all_its_entries() {
     let mut lab = Lab::new();
     lab.create_project("web", 1).unwrap();
     lab.pass(1000);

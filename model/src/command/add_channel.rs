@@ -6,7 +6,7 @@ use crate::channel::{
     CHANNELS_MAX, CHANNELS_PER_PERSON_MAX, ChannelRecord, Cursor, Destination, Preferences, Progress,
 };
 use crate::cluster::SecretBytes;
-use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
 use crate::id::{EventId, UserName};
 use crate::identity::Actor;
 use crate::query::known_project;

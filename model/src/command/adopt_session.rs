@@ -3,7 +3,7 @@
 //! epoch is one start of a runner.
 
 use crate::audit::Arguments;
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, VERSION_6, Senders, Success};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
 use crate::limits::check_spec;
 use crate::reply::Reply;
@@ -36,7 +36,12 @@ impl CommandHandler for AdoptSession {
             // The row is outdated because it comes from a backup. If a runner currently runs the session, keep that runner (rule S1).
             Some(row) if !row.deleted && epoch(row) < epoch(&found) => {
                 let runner = row.owner(tx.state()).map(|owner| owner.id).or(found.runner);
-                SessionRecord { runner, resume_point: found.resume_point, summary: found.summary, ..row.clone() }
+                SessionRecord {
+                    runner,
+                    resume_point: found.resume_point,
+                    summary: found.summary,
+                    ..row.clone()
+                }
             }
             Some(_) => return Ok(Success::done(Reply::Done)),
         };

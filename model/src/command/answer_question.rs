@@ -4,10 +4,11 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
 use crate::event::EventKind;
 use crate::inbox::{
-    ALLOW, ALWAYS, Answer, QuestionContent, DENY, OPTIONS, QUESTION_BYTES_MAX, TERMINAL, not_found, truncate_to,
+    ALLOW, ALWAYS, Answer, DENY, OPTIONS, QUESTION_BYTES_MAX, QuestionContent, TERMINAL, not_found,
+    truncate_to,
 };
 use crate::reply::{Code, Rejected, Reply};
 use crate::tx::Tx;

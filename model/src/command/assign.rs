@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, VERSION_6, Senders, Success};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
 use crate::fit::{Need, fits_nowhere, misfit};
 use crate::id::{Epoch, HostId, ProjectName, RunnerId};
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn p2_what_became_pending_in_an_entry_is_not_placed_by_it() {
+    fn p2_an_entry_does_not_place_a_runner_that_it_made_pending() {
         let mut lab = Lab::new();
         let host = lab.host("a", 4);
         lab.create_project("web", 3).unwrap();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::raise_incarnation::revoke_unused_tokens;
 use crate::cluster::{ClusterRecord, FormerCa, SecretBytes};
-use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
 use crate::reply::{Rejected, Reply};
 use crate::row::Row;
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
     use crate::command::{CutKeys, Finalize, Joiner, RemoveNode};
     use crate::lab::{Lab, founded_at};
-    use crate::{Actor, NEWEST_CLUSTER_VERSION, Code, Command, NodeAddresses, NodeId, Role};
+    use crate::{Actor, Code, Command, NEWEST_CLUSTER_VERSION, NodeAddresses, NodeId, Role};
 
     fn join(lab: &mut Lab) -> NodeId {
         let token = lab.token(Role::Node);

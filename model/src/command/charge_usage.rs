@@ -2,7 +2,7 @@
 //! more budget (rules S9, S10 in docs/protocol.md). It stops or parks a session that has exceeded a budget. A parked session has released
 //! its host, and resumes later.
 
-use crate::command::{CommandHandler, CommandResult, Kill, VERSION_6, Selector, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, Kill, Selector, Senders, Success, VERSION_6};
 use crate::event::EventKind;
 use crate::id::HostId;
 use crate::identity::Actor;

@@ -8,7 +8,7 @@
 //! processes is left.
 
 use super::fence_host::check_runner_count;
-use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::host::HostRecord;
 use crate::id::{Epoch, HostId};
 use crate::lease::{
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn p8_what_ran_under_an_earlier_boot_is_over_on_a_disk_that_is_older_than_it() {
+    fn p8_runners_of_an_earlier_boot_are_not_restarted_from_an_older_disk() {
         let (mut lab, a, kept, stopped) = lab();
         let (starting, _) = lab.placed(a, Stop, false);
         let before_all = Epoch { incarnation: 1, index: 1 };

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::audit::Arguments;
 use crate::bearer::{Bearer, BearerKind, DEVICES_MAX, LINK_MS, TOKEN_MS_DEFAULT, TOKEN_MS_MAX, id_of};
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
 use crate::event::EventKind;
 use crate::id::{NAME_BYTES_MAX, UserName};
 use crate::identity::{Actor, KeyRecord, SpkiHash, UserRecord};

@@ -2,7 +2,7 @@
 
 use crate::audit::Arguments;
 use crate::command::{
-    BacklogRefusal, CommandHandler, CommandResult, Launch, VERSION_6, Senders, Success, hash,
+    BacklogRefusal, CommandHandler, CommandResult, Launch, Senders, Success, VERSION_6, hash,
 };
 use crate::event::EventKind;
 use crate::id::ProjectName;

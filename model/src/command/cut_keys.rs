@@ -4,7 +4,7 @@
 
 use super::RemoveHost;
 use super::change_ca::mark_ca_exposed;
-use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
 use crate::host::HostState;
 use crate::id::HostId;

@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn p2_a_late_word_does_not_speak_of_what_was_started_after_it() {
+    fn p2_a_delayed_declaration_does_not_end_runners_started_after_it() {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
         let (a, _) = lab.two_hosts(4);

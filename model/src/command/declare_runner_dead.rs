@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn p15_an_operator_ends_what_is_lost_and_nothing_else() {
+    fn p15_only_a_lost_runner_can_be_declared_dead() {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
         let (a, _) = lab.two_hosts(4);

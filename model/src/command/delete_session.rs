@@ -5,7 +5,7 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
 use crate::event::EventKind;
 use crate::reply::{Code, Rejected, Reply};
 use crate::session::{SessionRecord, Summary, known_session};

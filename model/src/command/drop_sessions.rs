@@ -3,7 +3,7 @@
 
 use uuid::Uuid;
 
-use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::reply::Reply;
 use crate::row::RowKey;
 use crate::session::SessionRecord;
@@ -42,7 +42,8 @@ impl CommandHandler for DropSessions {
         let state = tx.state();
         let row = |id: &Uuid| state.session(*id);
         let deleted = self.deleted.iter().filter_map(row).filter(|session| session.deleted);
-        let rested = self.rested.iter().filter_map(row).filter(|session| Self::is_long_unused(session, state));
+        let rested =
+            self.rested.iter().filter_map(row).filter(|session| Self::is_long_unused(session, state));
         let gone: Vec<Uuid> = deleted.chain(rested).map(|session| session.id).collect();
         gone.into_iter().for_each(|id| tx.remove(RowKey::Session(id)));
         Ok(Success::done(Reply::Done))

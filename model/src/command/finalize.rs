@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::change_ca::mark_ca_exposed;
 use crate::audit::Arguments;
 use crate::cluster::ClusterRecord;
-use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
 use crate::end::version_5;
 use crate::event::EventKind;
 use crate::reply::{Code, Rejected, Reply};
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
     use crate::command::{FIRST_RELEASE, Joiner, NoteForgotten, SetNodeAddress};
     use crate::lab::{Lab, founded_at};
-    use crate::{NEWEST_CLUSTER_VERSION, Command, NodeAddresses, NodeId, Role};
+    use crate::{Command, NEWEST_CLUSTER_VERSION, NodeAddresses, NodeId, Role};
 
     fn finalize(lab: &mut Lab, version: u32) -> Result<Reply, Rejected> {
         lab.user(Command::Finalize(Finalize { version }))
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn p22_it_takes_every_member_and_is_never_taken_back() {
+    fn p22_finalize_needs_every_node_and_cannot_be_undone() {
         let mut lab = founded_at(FIRST_RELEASE);
         join(&mut lab, FIRST_RELEASE).unwrap();
         let refused = finalize(&mut lab, VERSION_6).unwrap_err();

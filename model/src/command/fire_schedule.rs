@@ -1,8 +1,6 @@
 //! The replicated command `FireSchedule` launches the runners of a schedule. The leader proposes it when the schedule is due.
 
-use crate::command::{
-    BacklogRefusal, Command, CommandHandler, CommandResult, VERSION_6, Senders, Success,
-};
+use crate::command::{BacklogRefusal, Command, CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
 use crate::id::RunnerId;
 use crate::quota::ProjectFile;

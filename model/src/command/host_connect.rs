@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use super::host_reachable::with_maintenance_extension;
 use super::report::{ObserveResult, check_count, known_host, observe};
-use crate::command::{CommandHandler, CommandResult, Observation, VERSION_6, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, Observation, Senders, Success, VERSION_6};
 use crate::event::EventKind;
 use crate::host::{HostFacts, HostLease, HostRecord, HostState, LeaseBound, Reboot};
 use crate::id::{Epoch, HostId, NodeId, ProjectName};
@@ -188,7 +188,8 @@ impl HostConnect {
             }
             acknowledged.push(observation.key());
         }
-        if let Some(host) = tx.state().host(self.host).filter(|host| host.unknown_runners != unknown).cloned() {
+        if let Some(host) = tx.state().host(self.host).filter(|host| host.unknown_runners != unknown).cloned()
+        {
             tx.put_host(HostRecord { unknown_runners: unknown, ..host });
         }
         acknowledged

@@ -3,7 +3,7 @@
 //! is fenced. A fence declares the runners of a silent host dead.
 
 use super::host_unreachable::host_with_epoch;
-use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
 use crate::host::{HostLease, HostRecord, HostState};
 use crate::id::{Epoch, HostId};

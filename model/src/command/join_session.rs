@@ -3,10 +3,10 @@
 
 use uuid::Uuid;
 
-use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::id::Epoch;
 use crate::reply::{Code, Rejected, Reply};
-use crate::session::{ResumePoint, Point, known_session};
+use crate::session::{Point, ResumePoint, known_session};
 use crate::tx::Tx;
 
 /// Sets the resume point. Only the first command for an epoch has an effect.
@@ -30,7 +30,8 @@ impl CommandHandler for JoinSession {
             return Err(Rejected::new(Code::Fenced, format!("epoch {} is over", self.epoch), ""));
         };
         if session.resume_point.is_none_or(|joint| joint.epoch != self.epoch) {
-            session.resume_point = Some(ResumePoint { epoch: self.epoch, host, after: self.after, at: tx.now() });
+            session.resume_point =
+                Some(ResumePoint { epoch: self.epoch, host, after: self.after, at: tx.now() });
             session.requested_host = None;
             session.summary.closed = false;
             session.summary.activity = "starting".into();

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
 use crate::end::version_5;
 use crate::id::ProjectName;
 use crate::lifecycle::{AfterStop, CLOSED_WHILE_LOST, End, KILLED, ask_to_stop, end_epoch};

@@ -2,7 +2,7 @@
 //! person's way of being notified, such as a webhook or an e-mail address.
 
 use crate::channel::{Cursor, Failure};
-use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::reply::Reply;
 use crate::tx::Tx;
 

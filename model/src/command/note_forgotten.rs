@@ -2,7 +2,7 @@
 //! (rule P30 in docs/protocol.md). A node proposes it when an unknown host presents a certificate of this cluster. A key is identified by
 //! the hash of its SubjectPublicKeyInfo (`spki`).
 
-use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
 use crate::host::HostRecord;
 use crate::id::{HostId, HostName, IdError};
@@ -60,7 +60,7 @@ mod tests {
     use crate::lab::{HOLD_WAITED, Lab, founded_at};
     use crate::limits::FORGOTTEN_MAX;
     use crate::query::{Admission, admission};
-    use crate::{Actor, Code, Command, Epoch, OnDisconnect, VERSION_6, Role, RunnerId, RunnerState};
+    use crate::{Actor, Code, Command, Epoch, OnDisconnect, Role, RunnerId, RunnerState, VERSION_6};
 
     const KEY: SpkiHash = [90; 32];
 

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn p26_launches_stop_at_three_quarters_wishes_at_the_bound_and_ends_never() {
+    fn p26_launches_are_refused_at_three_quarters_other_requests_when_full_and_kills_never() {
         let mut lab = Lab::new();
         let host = lab.host("a", 4);
         lab.create_project("web", 5).unwrap();

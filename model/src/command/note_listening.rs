@@ -2,7 +2,7 @@
 //! notification channel, such as ntfy.
 
 use crate::channel::Failure;
-use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::limits::truncate_text;
 use crate::reply::Reply;
 use crate::tx::Tx;

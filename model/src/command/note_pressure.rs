@@ -1,7 +1,7 @@
 //! The replicated command `NotePressure`, with which a host reports that it is short of memory, or no longer is. It gets no new runners
 //! meanwhile.
 
-use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
 use crate::host::HostRecord;
 use crate::id::HostId;

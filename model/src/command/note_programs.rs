@@ -1,6 +1,6 @@
 //! The replicated command `NotePrograms`, with which a connected host reports that an agent program was installed or removed.
 
-use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::id::{HostId, NAME_BYTES_MAX};
 use crate::identity::Actor;
 use crate::reply::Reply;

@@ -4,14 +4,12 @@
 
 use uuid::Uuid;
 
-use crate::command::{
-    AnswerQuestion, Command, CommandHandler, CommandResult, VERSION_6, Senders, Success,
-};
+use crate::command::{AnswerQuestion, Command, CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
 use crate::id::{Epoch, HostId};
 use crate::identity::Actor;
 use crate::inbox::{
-    ALLOW, Answer, QuestionContent, DENY, PENDING_MAX, PENDING_OF_SESSION_MAX, POLICY, QUESTION_BYTES_MAX,
+    ALLOW, Answer, DENY, PENDING_MAX, PENDING_OF_SESSION_MAX, POLICY, QUESTION_BYTES_MAX, QuestionContent,
     QuestionRecord, matching_policy,
 };
 use crate::reply::{Code, Rejected, Reply};

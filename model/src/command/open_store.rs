@@ -2,7 +2,7 @@
 //! Until then the nodes do no work for the store.
 
 use crate::cluster::ClusterRecord;
-use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::reply::{Code, Rejected, Reply};
 use crate::tx::Tx;
 

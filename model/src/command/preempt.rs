@@ -1,7 +1,7 @@
 //! The replicated command `Preempt` frees capacity on a host for a waiting runner by parking sessions there. A parked session has released
 //! its host, and resumes later. The scheduler chose the victims from an older state, so they are checked again.
 
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, VERSION_6, Senders, Success};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::id::{HostId, RunnerId};
 use crate::parking::{Parked, Reason, Victim, park};
 use crate::reply::{Code, Rejected, Reply};

@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn p1_goes_up_only() {
+    fn p1_the_incarnation_only_increases() {
         let mut lab = Lab::new();
         assert_eq!(lab.system(raise(1)).unwrap_err().code, Code::OlderIncarnation);
         lab.system(raise(3)).unwrap();
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn p30_an_order_of_the_backup_is_not_given_before_every_host_has_listed() {
+    fn p30_a_starting_runner_is_not_sent_before_every_host_has_listed() {
         let mut lab = Lab::new();
         lab.create_project("web", 5).unwrap();
         let (a, b) = lab.two_hosts(4);

@@ -13,7 +13,7 @@ use super::init_cluster::register;
 use super::reserve_node::reserved;
 use super::set_node_address::{Reach, check_addresses, other_reach};
 use crate::cluster::{ClusterRecord, NodeAddresses, NodeRecord};
-use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
 use crate::host::{HostRecord, HostState, Labels, SLOTS_DEFAULT};
 use crate::id::{HostId, HostName, NodeId, TokenId, UserName};
@@ -314,7 +314,7 @@ mod tests {
     use crate::lab::Lab;
     use crate::limits::{USERS_MAX, USERS_MAX_BEFORE};
     use crate::token::TTL_MS_DEFAULT;
-    use crate::{NEWEST_CLUSTER_VERSION, Command};
+    use crate::{Command, NEWEST_CLUSTER_VERSION};
 
     #[test]
     fn one_token_admits_one_key() {

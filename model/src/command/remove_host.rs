@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use super::init_cluster::register;
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
 use crate::end::version_5;
 use crate::event::EventKind;
 use crate::host::{HostRecord, HostState};

@@ -81,7 +81,7 @@ mod tests {
     use crate::command::{Joiner, SetNodeAddress};
     use crate::lab::Lab;
     use crate::query::{Admission, admission};
-    use crate::{NEWEST_CLUSTER_VERSION, Command, Role};
+    use crate::{Command, NEWEST_CLUSTER_VERSION, Role};
 
     fn join(lab: &mut Lab) -> NodeId {
         let token = lab.token(Role::Node);

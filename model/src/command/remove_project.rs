@@ -4,7 +4,7 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
 use crate::event::EventKind;
 use crate::id::ProjectName;
 use crate::query::known_project;

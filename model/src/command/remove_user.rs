@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use super::set_roles::{known_user, store_roles};
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
 use crate::event::EventKind;
 use crate::id::UserName;
 use crate::identity::{Actor, KeyRecord, UserRecord};

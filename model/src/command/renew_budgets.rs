@@ -1,7 +1,7 @@
 //! The replicated command `RenewBudgets` begins a new period for budgets (rule S10 in docs/protocol.md). The entry carries the period's
 //! start and end (its window), because nodes may have different time zone data.
 
-use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
 use crate::reply::Reply;
 use crate::spending::{Budget, Period, Spending, Window, budgets};

@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::end::{self, Next, version_5};
 use crate::event::EventKind;
 use crate::host::{Fence, HostRecord, HostState};
@@ -231,7 +231,8 @@ fn settle(tx: &mut Tx<'_>, runner: RunnerRecord, observation: &Observation) {
 /// Handles a late report of how an epoch really ended. The cluster had assumed that the runner died with its host, and has queued it again.
 /// If the real end would not restart it, that end replaces the assumption, unless the runner has been placed since.
 fn correct_assumed_end(tx: &mut Tx<'_>, host: HostId, runner: RunnerRecord, observation: &Observation) {
-    let waits = runner.state == RunnerState::Pending && runner.retry.as_ref().is_some_and(|r| r.involuntary_restarts > 0);
+    let waits = runner.state == RunnerState::Pending
+        && runner.retry.as_ref().is_some_and(|r| r.involuntary_restarts > 0);
     let is_assumed_end = |last: &&LastStart| {
         let assumed = [HOST_FENCED, HOST_REBOOTED, DECLARED_DEAD].contains(&last.exit.reason.as_str());
         assumed && last.host == host && last.epoch == observation.epoch
@@ -396,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn p2_stale_ones_change_nothing_but_are_acknowledged() {
+    fn p2_stale_observations_change_nothing_but_are_acknowledged() {
         let (mut lab, host, runner, epoch) = placed();
         lab.report(host, vec![lab.observed(runner, epoch, 5, RunnerState::Running)]).unwrap();
         let before = lab.state.runner(runner).unwrap().clone();
@@ -472,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn p15_what_is_left_of_a_record_that_was_closed_by_force_has_a_name() {
+    fn p15_leftover_processes_of_a_force_killed_runner_are_recorded() {
         let (mut lab, host, runner, epoch) = placed();
         lab.report(host, vec![lab.observed(runner, epoch, 1, RunnerState::Running)]).unwrap();
         lab.unreachable(host).unwrap();

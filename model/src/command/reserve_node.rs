@@ -74,7 +74,7 @@ mod tests {
     use crate::command::{Joiner, RaiseIncarnation, RedeemToken};
     use crate::lab::Lab;
     use crate::query::{Admission, admission};
-    use crate::{NEWEST_CLUSTER_VERSION, Command, Role};
+    use crate::{Command, NEWEST_CLUSTER_VERSION, Role};
 
     fn reserve(lab: &mut Lab, spki: SpkiHash) -> Result<Reply, Rejected> {
         lab.user(Command::ReserveNode(ReserveNode { spki }))

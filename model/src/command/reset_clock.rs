@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::raise_incarnation::revoke_unused_tokens;
 use crate::audit::Arguments;
 use crate::cluster::{ClockRecord, ClusterRecord};
-use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
 use crate::dedup::WINDOW_MS;
 use crate::event::EventKind;
 use crate::reply::{Rejected, Reply};
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn p25_what_the_wrong_time_forgot_is_not_done_again() {
+    fn p25_a_request_forgotten_under_the_wrong_time_is_not_applied_again() {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
         let (right, asked) = (lab.state.now(), lab.v7(0));

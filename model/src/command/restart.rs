@@ -5,7 +5,7 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
 use crate::dedup::StoredReply;
 use crate::event::EventKind;
 use crate::lifecycle::{AfterStop, ask_to_stop, requeue};

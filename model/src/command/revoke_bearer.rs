@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::RemoveUser;
 use crate::audit::Arguments;
 use crate::bearer::{self, Bearer, BearerKind, id_of};
-use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
 use crate::event::EventKind;
 use crate::identity::{Actor, KeyRecord, SpkiHash};
 use crate::reply::{Code, Rejected};

@@ -3,7 +3,7 @@
 //! the record of all spending by day.
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
 use crate::event::EventKind;
 use crate::limits::truncate_text;
 use crate::query::known_project;

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::audit::Arguments;
 use crate::cluster::{ClusterRecord, Maintenance};
-use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
 use crate::event::EventKind;
 use crate::host::{HostLease, HostRecord, HostState};
 use crate::identity::Actor;

@@ -1,7 +1,7 @@
 //! The replicated command `SetPrices`, behind `stratavore prices set`. The price list gives the cost of each model's tokens.
 
 use crate::audit::Arguments;
-use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
 use crate::event::EventKind;
 use crate::reply::Reply;
 use crate::spending::{Prices, Spending};

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::create_project::check_quota;
 use crate::audit::Arguments;
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
 use crate::event::EventKind;
 use crate::id::ProjectName;
 use crate::lifecycle::admit_waiting;

@@ -3,7 +3,7 @@
 
 use crate::audit::Arguments;
 use crate::cluster::SecretBytes;
-use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success, hash};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
 use crate::id::ProjectName;
 use crate::limits::truncate_text;
 use crate::query::known_project;

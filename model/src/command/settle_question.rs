@@ -2,7 +2,7 @@
 //! program's request for a permission, a choice or the approval of a plan. It can be answered both through the cluster and at the program's
 //! terminal, and only the program knows which answer came first (rule S7 in docs/protocol.md).
 
-use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
 use crate::id::HostId;
 use crate::identity::Actor;

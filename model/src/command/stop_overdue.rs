@@ -1,6 +1,6 @@
 //! The replicated command `StopOverdue` enforces `launch --max-runtime`. The leader proposes it when a runner's time is over.
 
-use crate::command::{CommandHandler, CommandResult, PLACEMENTS_MAX, VERSION_6, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, PLACEMENTS_MAX, Senders, Success, VERSION_6};
 use crate::lifecycle::{AfterStop, ask_to_stop};
 use crate::reply::Reply;
 use crate::tx::Tx;

@@ -2,7 +2,7 @@
 //! and removes old meters, old rate limits and the budgets of sessions that are gone. A meter is the row with the usage and grants of one
 //! epoch (one start) of a session. A grant is a part of a budget that a host may spend without asking again.
 
-use crate::command::{CommandHandler, CommandResult, VERSION_6, Senders, Success};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::reply::Reply;
 use crate::row::RowKey;
 use crate::spending::{Charge, Item, REPLAY_MS, Spending, charges};

@@ -234,7 +234,11 @@ pub(crate) fn check_amounts(field: &str, amounts: &Amounts) -> Result<(), Reject
 
 /// Adds `amounts` to `sum`, or subtracts them if `adding` is false. Entries that reach zero are removed, so that equal totals compare
 /// equal.
-pub fn adjust_amounts<'a>(sum: &mut Amounts, amounts: impl IntoIterator<Item = (&'a String, &'a u64)>, adding: bool) {
+pub fn adjust_amounts<'a>(
+    sum: &mut Amounts,
+    amounts: impl IntoIterator<Item = (&'a String, &'a u64)>,
+    adding: bool,
+) {
     for (name, amount) in amounts {
         match sum.get_mut(name) {
             Some(current) if adding => *current += amount,

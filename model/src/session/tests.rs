@@ -79,7 +79,7 @@ fn s1_a_session_has_one_owner_until_nothing_of_it_is_left() {
 }
 
 #[test]
-fn s2_the_first_joint_of_an_epoch_counts_and_an_older_epoch_changes_nothing() {
+fn s2_the_first_resume_point_of_an_epoch_counts_and_an_older_epoch_changes_nothing() {
     let (mut lab, a, b) = two_host_cluster();
     let (runner, session) = launch(&mut lab, None).unwrap();
     let old = lab.assign(runner, a).unwrap();

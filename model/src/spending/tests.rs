@@ -103,8 +103,9 @@ fn s9_a_total_is_charged_once_in_any_order_and_a_new_ledger_is_not_free() {
     }
     assert_eq!(fixture.billed(), 35);
     let other_host = fixture.lab.host("b", 1);
-    let is_news =
-        |host, total| spent(&one, "a", total).changes_state(&fixture.lab.state, fixture.lab.state.now(), host);
+    let is_news = |host, total| {
+        spent(&one, "a", total).changes_state(&fixture.lab.state, fixture.lab.state.now(), host)
+    };
     assert_eq!(
         [is_news(fixture.host, 30), is_news(fixture.host, 31), is_news(other_host, 31)],
         [false, true, false]

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use stratavore_model::command::{
-    DeclareHostDead, DeclareRunnerDead, DrainHost, Finalize, StopWaitingForHost, Joiner, RemoveNode,
+    DeclareHostDead, DeclareRunnerDead, DrainHost, Finalize, Joiner, RemoveNode, StopWaitingForHost,
 };
 use stratavore_model::{Code, Command, HostState, Role};
 
@@ -40,7 +40,9 @@ impl Run {
             Step::StopWaitingForHost { host } => {
                 let Some(at) = pick(&self.reference.hosts, host) else { return };
                 let host = self.reference.hosts[at].id;
-                let theirs = outcome(self.lab.system(Command::StopWaitingForHost(StopWaitingForHost { host, waited_ms: 0 })));
+                let theirs = outcome(
+                    self.lab.system(Command::StopWaitingForHost(StopWaitingForHost { host, waited_ms: 0 })),
+                );
                 let removed = self.reference.hosts[at].state == HostState::Removed;
                 assert_eq!(theirs, if removed { Err(Code::HostRemoved) } else { Ok(()) });
             }

@@ -10,10 +10,10 @@ use stratavore_model::command::{
     RemoveHost, Report, Restart, Selector, SetMaintenance, SetQuota,
 };
 use stratavore_model::{
-    Actor, NEWEST_CLUSTER_VERSION, Changes, Command, Covered, Entry, Epoch, EventKind, Fence, HostFacts, HostId,
-    ID_ALPHABET, LeaseSettings, LogPosition, Millis, NodeAddresses, NodeId, ObservedKey, OnDisconnect,
-    Outcome, ProjectRecord, Rejected, Reply, RestartPolicy, Role, RunnerId, RunnerSpec, RunnerState,
-    SecretBytes, SpkiHash, State, TokenId, apply, invariant, query,
+    Actor, Changes, Command, Covered, Entry, Epoch, EventKind, Fence, HostFacts, HostId, ID_ALPHABET,
+    LeaseSettings, LogPosition, Millis, NEWEST_CLUSTER_VERSION, NodeAddresses, NodeId, ObservedKey,
+    OnDisconnect, Outcome, ProjectRecord, Rejected, Reply, RestartPolicy, Role, RunnerId, RunnerSpec,
+    RunnerState, SecretBytes, SpkiHash, State, TokenId, apply, invariant, query,
 };
 use uuid::Uuid;
 

@@ -11,7 +11,7 @@ mod room;
 
 use ends::Cause;
 use stratavore_model::{
-    Code, HostId, HostState, LeaseBound, Lost, VERSION_6, RestartPolicy, RunnerId, RunnerState,
+    Code, HostId, HostState, LeaseBound, Lost, RestartPolicy, RunnerId, RunnerState, VERSION_6,
 };
 
 #[derive(Debug, Clone)]

@@ -1,7 +1,7 @@
 //! Random steps, weighted so that most of them have something to work on.
 
 use proptest::prelude::*;
-use stratavore_model::{NEWEST_CLUSTER_VERSION, VERSION_6, RestartPolicy, RunnerState};
+use stratavore_model::{NEWEST_CLUSTER_VERSION, RestartPolicy, RunnerState, VERSION_6};
 
 /// One step; numbers pick among what there is.
 #[derive(Debug, Clone)]

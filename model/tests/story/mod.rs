@@ -14,9 +14,9 @@ mod time;
 
 use stratavore_model::command::{
     AdoptRunner, CreateProject, CutKeys, DeclareHostDead, DeclareRunnerDead, DrainHost, DropHistory,
-    EventRetention, Finalize, StopWaitingForHost, Joiner, LabelHost, NodeNote, NoteHistory, NoteNode,
-    RaiseIncarnation, RedeemToken, RegisterKey, RemoveNode, ReserveNode, ResetClock, RevokeToken,
-    SetNodeAddress, Trim,
+    EventRetention, Finalize, Joiner, LabelHost, NodeNote, NoteHistory, NoteNode, RaiseIncarnation,
+    RedeemToken, RegisterKey, RemoveNode, ReserveNode, ResetClock, RevokeToken, SetNodeAddress,
+    StopWaitingForHost, Trim,
 };
 use stratavore_model::{
     Actor, Command, Entry, Epoch, EventId, Exit, Held, HostId, NodeAddresses, NodeId, OnDisconnect,

@@ -1,9 +1,9 @@
 //! The parts of version 6 other than ends and time: cloned machines, and every command that no other part of this history uses.
 
 use stratavore_model::command::{
-    ChangeCa, CutKeys, DeclareHostDead, DropHistory, EventRetention, Finalize, StopWaitingForHost, Joiner, LabelHost,
-    NodeNote, NoteForgotten, NoteHistory, NoteNode, RaiseIncarnation, RedeemToken, RegisterKey, RemoveHost,
-    RemoveNode, ReserveNode, RevokeToken, SetNodeAddress, Trim,
+    ChangeCa, CutKeys, DeclareHostDead, DropHistory, EventRetention, Finalize, Joiner, LabelHost, NodeNote,
+    NoteForgotten, NoteHistory, NoteNode, RaiseIncarnation, RedeemToken, RegisterKey, RemoveHost, RemoveNode,
+    ReserveNode, RevokeToken, SetNodeAddress, StopWaitingForHost, Trim,
 };
 use stratavore_model::{
     Actor, Code, Command, Epoch, EventId, OnDisconnect, RestartPolicy, Role, RunnerState, SecretBytes, State,

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use stratavore_model::command::ResetClock;
-use stratavore_model::{Command, Millis, VERSION_6, State};
+use stratavore_model::{Command, Millis, State, VERSION_6};
 use uuid::Uuid;
 
 use crate::health::clock::OFF_MS;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use stratavore_model::command::{Finalize, RemoveNode, SetMaintenance};
 use stratavore_model::host::HostRecord;
 use stratavore_model::{
-    NEWEST_CLUSTER_VERSION, Command, HostId, HostState, Millis, NodeId, NodeRecord, Reply, ShownState, State,
+    Command, HostId, HostState, Millis, NEWEST_CLUSTER_VERSION, NodeId, NodeRecord, Reply, ShownState, State,
 };
 use stratavore_proto::v1;
 use stratavore_proto::v1::{

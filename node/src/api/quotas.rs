@@ -3,7 +3,7 @@
 
 use stratavore_model::quota::{self, Resource, Usage};
 use stratavore_model::runner::QUOTA_REACHED;
-use stratavore_model::{ProjectName, VERSION_6, RunnerId, RunnerRecord, RunnerState, State};
+use stratavore_model::{ProjectName, RunnerId, RunnerRecord, RunnerState, State, VERSION_6};
 use stratavore_proto::v1;
 use stratavore_settings::project::NAME;
 

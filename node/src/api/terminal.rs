@@ -89,7 +89,8 @@ impl Api {
         // A new runner counts as running shortly before its host has set up the session. The session's `joint`, its resume point, is set
         // once that is done.
         let is_starting = |state: &State| {
-            let runner = state.session(id).filter(|row| row.resume_point.is_none()).and_then(|row| row.runner);
+            let runner =
+                state.session(id).filter(|row| row.resume_point.is_none()).and_then(|row| row.runner);
             runner.and_then(|id| state.runner(id)).is_some_and(|runner| runner.state.is_placed())
         };
         let mut applied = self.raft.applied();

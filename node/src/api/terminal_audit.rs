@@ -3,7 +3,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use stratavore_model::command::{VERSION_6, UseTerminal};
+use stratavore_model::command::{UseTerminal, VERSION_6};
 use stratavore_model::{Actor, Command, Entry, RunnerId};
 use stratavore_proto::v1::AttachResponse;
 use stratavore_proto::v1::attach_response::Message;

@@ -33,7 +33,8 @@ pub struct Lease {
 
 impl Default for Lease {
     fn default() -> Self {
-        let LeaseSettings { ttl_ms, renew_ms, kill_grace_ms, hold_ms, hold_max_ms } = LeaseSettings::default();
+        let LeaseSettings { ttl_ms, renew_ms, kill_grace_ms, hold_ms, hold_max_ms } =
+            LeaseSettings::default();
         Self { ttl_ms, renew_ms, kill_grace_ms, hold_ms, hold_max_ms }
     }
 }

@@ -1,8 +1,8 @@
 //! Converts usage reports, budgets and the rate limits of model providers between protobuf messages and the model.
 
 use stratavore_model::spending::{
-    self, Allowance, GrantRequest, Budget, Cost, Item, Limit, LimitWindow, Meter, Reading, SHARED_WAIT_MS, Total,
-    Unit, Usage, UsageReport,
+    self, Allowance, Budget, Cost, GrantRequest, Item, Limit, LimitWindow, Meter, Reading, SHARED_WAIT_MS,
+    Total, Unit, Usage, UsageReport,
 };
 use stratavore_model::{Millis, State};
 use stratavore_proto::v1;

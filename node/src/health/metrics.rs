@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 use crate::health::clock::{self, Clock};
 use crate::health::counted::EventMetrics;
-use crate::health::family::{count, flag, float, gauge, labels, latency, single_gauge, counter};
+use crate::health::family::{count, counter, flag, float, gauge, labels, latency, single_gauge};
 use crate::health::quarantine::Quarantine;
 use crate::history::History;
 use crate::identity::admission::Connections;
@@ -53,7 +53,11 @@ impl Metrics {
         families.extend(self.raft.read(state_families));
         let store = self.store.status();
         families.extend([
-            single_gauge("stratavore_store_bytes", "Size of this node's store of sessions.", float(store.bytes)),
+            single_gauge(
+                "stratavore_store_bytes",
+                "Size of this node's store of sessions.",
+                float(store.bytes),
+            ),
             single_gauge(
                 "stratavore_store_unarchived_bytes",
                 "What the archive of sessions still lacks.",
@@ -87,7 +91,11 @@ impl Metrics {
                 "API clients and agents connected to this node.",
                 count(self.connections.len()),
             ),
-            single_gauge("stratavore_connected_hosts", "Agents whose gateway is this node.", count(self.hub.len())),
+            single_gauge(
+                "stratavore_connected_hosts",
+                "Agents whose gateway is this node.",
+                count(self.hub.len()),
+            ),
             single_gauge(
                 "stratavore_cert_expiry_seconds",
                 "Unix time at which this node's certificate ends.",
@@ -240,7 +248,11 @@ fn state_families(state: &State) -> Vec<MetricFamily> {
         gauge("stratavore_runners", "Runners by state.", by_state),
         gauge("stratavore_runners_by_project", "Live runners by project.", by_project),
         gauge("stratavore_sessions", "Sessions by state.", sessions),
-        single_gauge("stratavore_questions_open", "Questions that wait for an answer.", count(open_questions)),
+        single_gauge(
+            "stratavore_questions_open",
+            "Questions that wait for an answer.",
+            count(open_questions),
+        ),
         counter("stratavore_tokens_used_total", "Tokens that sessions were charged.", tokens),
         gauge("stratavore_host_up", "1 while the host is ready.", up),
         gauge(
@@ -250,7 +262,11 @@ fn state_families(state: &State) -> Vec<MetricFamily> {
         ),
         single_gauge("stratavore_queue_length", "Runners that wait for a host.", count(state.queue().len())),
         single_gauge("stratavore_events_kept", "Events in the replicated event log.", float(events.count)),
-        single_gauge("stratavore_events_bytes", "Encoded size of the replicated event log.", float(events.bytes)),
+        single_gauge(
+            "stratavore_events_bytes",
+            "Encoded size of the replicated event log.",
+            float(events.bytes),
+        ),
     ]
 }
 

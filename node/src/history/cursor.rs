@@ -220,8 +220,12 @@ mod tests {
 
     #[test]
     fn p27_a_cursor_before_the_kept_events_stops_and_suggests_a_rebuild() {
-        let cut =
-            LogFacts { oldest: id(1, 50), trimmed_upto: Some(id(1, 49)), has_cursor: false, ..complete_log() };
+        let cut = LogFacts {
+            oldest: id(1, 50),
+            trimmed_upto: Some(id(1, 49)),
+            has_cursor: false,
+            ..complete_log()
+        };
         let problem = expect_stop(begin(&[row(1, id(1, 7))], "c", &cut));
         assert!(problem.stalled && problem.next.contains("stratavore history rebuild"), "{problem}");
         let asked = CursorRow { rebuild_requested: true, ..row(1, id(1, 7)) };

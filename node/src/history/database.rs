@@ -118,7 +118,9 @@ impl Database {
 
 /// Adds a time limit to a database call. The driver sets no TCP keepalive, so a dead server would otherwise
 /// block it for ever.
-pub(crate) async fn with_timeout<T>(call: impl Future<Output = Result<T, sqlx::Error>>) -> Result<T, sqlx::Error> {
+pub(crate) async fn with_timeout<T>(
+    call: impl Future<Output = Result<T, sqlx::Error>>,
+) -> Result<T, sqlx::Error> {
     tokio::time::timeout(ANSWER_TIMEOUT, call).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
 }
 

@@ -110,7 +110,14 @@ impl Fork {
             last_indexes.push((row.incarnation, index));
         }
         let holder = cursor::active(cursors).map(|row| row.incarnation);
-        let fork = Self { shared, active_incarnation: holder, displaces: false, incarnation, continued, last_indexes };
+        let fork = Self {
+            shared,
+            active_incarnation: holder,
+            displaces: false,
+            incarnation,
+            continued,
+            last_indexes,
+        };
         let displaces = !database.rows(fork.bind_displaced_range(sql::ANY_TO_DISPLACE)).await?.is_empty();
         Ok(Self { displaces, ..fork })
     }

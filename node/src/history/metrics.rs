@@ -10,7 +10,7 @@ use stratavore_model::{EventId, Millis};
 use stratavore_raft::Handle;
 
 use crate::convert::id;
-use crate::health::family::{labels, single_gauge, counter};
+use crate::health::family::{counter, labels, single_gauge};
 use crate::history::History;
 use crate::history::key_queues::Message;
 use crate::history::progress_notes::Destination;

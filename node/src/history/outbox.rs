@@ -96,7 +96,11 @@ impl Outbox {
     ///
     /// # Errors
     /// The outbox cannot be written: the messages are sent again.
-    pub(crate) async fn mark(&mut self, confirmed: &[FinishedMessage], failed: &[Failed]) -> Result<(), HistoryError> {
+    pub(crate) async fn mark(
+        &mut self,
+        confirmed: &[FinishedMessage],
+        failed: &[Failed],
+    ) -> Result<(), HistoryError> {
         let Self::Postgres { connection, settings } = self else { return Ok(()) };
         if !confirmed.is_empty() {
             explain_errors(settings, connection.rows(outbox_table::mark_delivered(confirmed))).await?;

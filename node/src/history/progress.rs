@@ -9,7 +9,7 @@ use stratavore_model::{EventId, Millis};
 use tokio::sync::watch;
 
 use crate::history::error::HistoryError;
-use crate::history::key_queues::{Depth, DeliveryProgress};
+use crate::history::key_queues::{DeliveryProgress, Depth};
 use crate::history::metrics::HistoryCounters;
 use crate::history::retention::Projected;
 

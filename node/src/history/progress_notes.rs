@@ -125,7 +125,8 @@ fn next(row: Option<&HistoryRecord>, destination: Destination, bytes_max: u64) -
 mod tests {
     use super::*;
     use stratavore_model::{
-        NEWEST_CLUSTER_VERSION, ClusterRecord, Incarnation, LeaseSettings, NodeId, Row, SecretBytes, SegmentRecord,
+        ClusterRecord, Incarnation, LeaseSettings, NEWEST_CLUSTER_VERSION, NodeId, Row, SecretBytes,
+        SegmentRecord,
     };
 
     const BOUND: u64 = 1000;
@@ -187,7 +188,8 @@ mod tests {
     #[test]
     fn p26_no_note_is_written_without_a_destination() {
         assert_eq!(due(&state(NEWEST_CLUSTER_VERSION, None), Destination::Nowhere, BOUND, None), None);
-        let first = due(&state(NEWEST_CLUSTER_VERSION, None), Destination::InPostgres(None), BOUND, None).unwrap();
+        let first =
+            due(&state(NEWEST_CLUSTER_VERSION, None), Destination::InPostgres(None), BOUND, None).unwrap();
         assert_eq!(first.upto, EventId::default(), "everything that is kept stays");
     }
 

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use crate::config::database::Postgresql;
 use crate::convert::id;
 use crate::history::cursor::{self, Begin, CursorRow, LogFacts};
-use crate::history::database::{Database, Fault, with_timeout, statement};
+use crate::history::database::{Database, Fault, statement, with_timeout};
 use crate::history::error::HistoryError;
 use crate::history::fork::{self, Fork};
 use crate::history::months::Month;

@@ -8,7 +8,7 @@ use stratavore_model::spending::{self, GLOBAL, Unit};
 
 use crate::history::database::{Database, statement};
 use crate::history::sql;
-use crate::history::store::{to_millis, to_bigint};
+use crate::history::store::{to_bigint, to_millis};
 
 /// Used in place of a project name; no project can have this name.
 const ALL_PROJECTS: &str = "*";
@@ -59,8 +59,11 @@ impl QuotaRows {
                 .filter(|(_, amount)| *amount > 0);
             let tokens =
                 quota::tokens_per_day(state, &scope).map(|budget| (quota::TOKENS_PER_DAY, budget.amount));
-            let row =
-                |(resource, amount)| QuotaRow { project: project.into(), resource, amount: to_bigint(amount) };
+            let row = |(resource, amount)| QuotaRow {
+                project: project.into(),
+                resource,
+                amount: to_bigint(amount),
+            };
             rows.extend(limits.chain(tokens).map(row));
         }
         Self { budgets: budgets.collect(), quotas: rows }

@@ -8,7 +8,7 @@ use sqlx::postgres::PgRow;
 use sqlx::{Executor, PgConnection, Row};
 
 use crate::config::database::Postgresql;
-use crate::history::database::{self, Database, Fault, with_timeout, statement};
+use crate::history::database::{self, Database, Fault, statement, with_timeout};
 use crate::history::error::HistoryError;
 use crate::history::sql;
 

@@ -217,7 +217,8 @@ impl Verification {
         if self.since_ms == 0 {
             return Ok(Some((-1, -1, -1)));
         }
-        let row = connection.rows(statement(sql::FIRST_SINCE).bind(store::to_millis(self.since_ms))).await?.pop();
+        let row =
+            connection.rows(statement(sql::FIRST_SINCE).bind(store::to_millis(self.since_ms))).await?.pop();
         row.map(|row| Ok((row.try_get(0)?, row.try_get(1)?, row.try_get::<i64, _>(2)? - 1))).transpose()
     }
 
@@ -384,8 +385,9 @@ async fn links_before(
     let mut links = Vec::new();
     for older in cursors.iter().filter(|row| row.incarnation < id.incarnation) {
         for upto in [older.abandoned_after, id.index.checked_sub(1)].into_iter().flatten() {
-            let newest =
-                statement(sql::LINKS_UPTO).bind(store::to_bigint(older.incarnation)).bind(store::to_bigint(upto));
+            let newest = statement(sql::LINKS_UPTO)
+                .bind(store::to_bigint(older.incarnation))
+                .bind(store::to_bigint(upto));
             for row in connection.rows(newest).await? {
                 links.extend(store::link(&row, 0)?);
             }

@@ -18,7 +18,7 @@ use tokio::sync::{broadcast, mpsc, oneshot};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-use crate::hosts::sent_state::{NewConnection, SentState, ChangedRunners};
+use crate::hosts::sent_state::{ChangedRunners, NewConnection, SentState};
 use crate::hosts::welcome::Periods;
 use crate::link::hub::LinkHandle;
 

@@ -254,8 +254,13 @@ mod tests {
         let (state, mut sent_state, host) =
             (State::new(), SentState::default(), "0000000001".parse().unwrap());
         let host_epoch = Epoch { incarnation: 1, index: 1 };
-        let arrival =
-            NewConnection { host, serial: 1, host_epoch, known_starts: BTreeSet::new(), acknowledged: Vec::new() };
+        let arrival = NewConnection {
+            host,
+            serial: 1,
+            host_epoch,
+            known_starts: BTreeSet::new(),
+            acknowledged: Vec::new(),
+        };
         sent_state.welcome(
             &state,
             1,

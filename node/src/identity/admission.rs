@@ -15,7 +15,7 @@ use futures::FutureExt;
 use rustls_pki_types::CertificateDer;
 use stratavore_certs::tls::{Admission, KeyStatus};
 use stratavore_certs::{Identity, SpkiHash};
-use stratavore_model::{Actor, NodeId, VERSION_6, State, query};
+use stratavore_model::{Actor, NodeId, State, VERSION_6, query};
 use stratavore_proto::v1;
 use stratavore_raft::Handle;
 use tokio_util::sync::CancellationToken;

@@ -66,7 +66,8 @@ mod tests {
     use std::sync::Arc;
 
     use stratavore_model::{
-        NEWEST_CLUSTER_VERSION, ClusterRecord, Incarnation, LeaseSettings, Millis, NodeAddresses, NodeRecord, Row,
+        ClusterRecord, Incarnation, LeaseSettings, Millis, NEWEST_CLUSTER_VERSION, NodeAddresses, NodeRecord,
+        Row,
     };
 
     use super::*;

@@ -13,7 +13,7 @@ use stratavore_proto::v1;
 
 use crate::convert::id;
 use crate::leader::idle;
-use crate::leader::lease::{HostView, Leases, Moment, Renewal, RenewalAnswer, LeaseState};
+use crate::leader::lease::{HostView, LeaseState, Leases, Moment, Renewal, RenewalAnswer};
 
 /// The answer that is sent to the agent.
 #[derive(Debug, Clone, PartialEq)]

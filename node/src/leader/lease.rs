@@ -19,7 +19,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use stratavore_model::LeaseBound;
-use stratavore_model::command::{ConfirmReboot, FenceHost, StopWaitingForHost, HostUnreachable, LeaseBounded};
+use stratavore_model::command::{
+    ConfirmReboot, FenceHost, HostUnreachable, LeaseBounded, StopWaitingForHost,
+};
 use stratavore_model::query::{Coverable, GrantTerms};
 use stratavore_model::{COVERED_MAX, Command, Covered, Epoch, HostId, waited_enough};
 

@@ -167,9 +167,18 @@ impl Liveness {
         let (mut now_reachable, mut replies_to_send, mut follow_ups) = (Vec::new(), Vec::new(), Vec::new());
         for Request { host, renewal, received, reply } in batch.drain(..) {
             let received = received.saturating_duration_since(self.timers.origin);
-            let RenewalDecision { reachable, answer: word, follow_up: due } = self.term.raft.read_with_index(|state, at| {
-                decide_renewal(&mut self.leases(), state, at, host, renewal, received, self.idle_per_second)
-            });
+            let RenewalDecision { reachable, answer: word, follow_up: due } =
+                self.term.raft.read_with_index(|state, at| {
+                    decide_renewal(
+                        &mut self.leases(),
+                        state,
+                        at,
+                        host,
+                        renewal,
+                        received,
+                        self.idle_per_second,
+                    )
+                });
             now_reachable.extend(reachable);
             follow_ups.extend(due);
             replies_to_send.push((reply, word));

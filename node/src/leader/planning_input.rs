@@ -50,12 +50,7 @@ fn remaining_host_wait(state: &State, moment: Moment) -> Option<Duration> {
 }
 
 /// Makes a plan, or returns `None` if no runner is queued. `moment` is the time since the term began.
-pub fn plan_queue(
-    clock: &mut StateClock,
-    state: &State,
-    wall: Millis,
-    moment: Moment,
-) -> Option<QueuePlan> {
+pub fn plan_queue(clock: &mut StateClock, state: &State, wall: Millis, moment: Moment) -> Option<QueuePlan> {
     let at = clock.read(state.now(), wall, moment);
     let back_off = state.backing_off(at).next().map(|(until, _)| Duration::from_millis(until.since(at)));
     let host_wait = remaining_host_wait(state, moment);
@@ -72,7 +67,7 @@ mod tests {
     use std::sync::Arc;
 
     use stratavore_model::{
-        NEWEST_CLUSTER_VERSION, ClusterRecord, Incarnation, LeaseSettings, NodeId, Row, SecretBytes,
+        ClusterRecord, Incarnation, LeaseSettings, NEWEST_CLUSTER_VERSION, NodeId, Row, SecretBytes,
     };
 
     use super::*;

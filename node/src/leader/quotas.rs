@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use stratavore_model::command::{ResetBudget, SetBudget};
 use stratavore_model::spending::{self, GLOBAL, Period, Unit};
-use stratavore_model::{Command, Millis, VERSION_6, Reply, State};
+use stratavore_model::{Command, Millis, Reply, State, VERSION_6};
 use stratavore_settings::quotas::Quota;
 use tokio_util::sync::CancellationToken;
 

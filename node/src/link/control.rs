@@ -235,10 +235,12 @@ fn close_notice(cut: CloseReason) -> (u32, Option<node_message::Message>) {
             let reason = "the host was removed from the cluster".to_owned();
             (close::REMOVED, Some(node_message::Message::Removed(v1::Removed { reason })))
         }
-        CloseReason::Replaced => (close::REPLACED, go_away("replaced", "a newer connection of this host is open")),
+        CloseReason::Replaced => {
+            (close::REPLACED, go_away("replaced", "a newer connection of this host is open"))
+        }
         CloseReason::Stopping => (close::STOPPING, go_away("stopping", "the node stops")),
         CloseReason::Quarantined => (close::STOPPING, go_away("stopping", "the node rebuilds its state")),
-        Cut::ReportFailed => {
+        CloseReason::ReportFailed => {
             (close::ENDED, go_away("unreported", "a report could not be committed, connect again"))
         }
         CloseReason::TooSlow => (close::TOO_SLOW, None),

@@ -17,7 +17,7 @@ use crate::health::quarantine::Quarantine;
 use crate::hosts::dispatch::DispatchHandle;
 use crate::identity::admission::{Connections, Peer};
 use crate::link::certificate::Issuer;
-use crate::link::control::{AgentLink, AcceptedAgent, Upstream};
+use crate::link::control::{AcceptedAgent, AgentLink, Upstream};
 use crate::link::hello::{Refusal, check_cluster, hello_entry, known_starts, outcome};
 use crate::link::hub::Hub;
 use crate::link::ingest::IngestHandle;
@@ -79,7 +79,8 @@ impl Handshaker {
                     TaskKind::Sessions,
                     self.sessions.clone().serve(greeted.host, quic.clone()),
                 );
-                let link = AgentLink { quic, send, reader, greeted, registration: place, hub: self.hub.clone() };
+                let link =
+                    AgentLink { quic, send, reader, greeted, registration: place, hub: self.hub.clone() };
                 link.run(&self.dispatch, upstream, self.tasks.token()).await;
             }
             Err(refusal) => {
@@ -104,7 +105,14 @@ impl Handshaker {
         let connection = hello.connection;
         tracing::debug!(%host, connection, address = %quic.remote_address(), "hello");
         let (host_epoch, acknowledged) = self.commit_hello(host, hello).await?;
-        Ok(AcceptedAgent { host, peer: peer.clone(), connection, host_epoch, known_starts: known, acknowledged })
+        Ok(AcceptedAgent {
+            host,
+            peer: peer.clone(),
+            connection,
+            host_epoch,
+            known_starts: known,
+            acknowledged,
+        })
     }
 
     /// Makes the checks that need no Raft proposal.

@@ -206,7 +206,7 @@ fn acknowledge(link: &LinkHandle, reply: &Reply) {
         Some(message) => link.send(message),
         None => {
             tracing::info!(host = %link.host(), ?reply, "report refused, the agent has to connect again");
-            link.close(Cut::ReportFailed);
+            link.close(CloseReason::ReportFailed);
         }
     }
 }
@@ -215,7 +215,7 @@ fn acknowledge(link: &LinkHandle, reply: &Reply) {
 /// runners when it reconnects, so nothing is lost.
 fn close_failed_links(links: &[LinkHandle], why: &str) {
     tracing::warn!(%why, links = links.len(), "reports were not committed");
-    links.iter().for_each(|link| link.close(Cut::ReportFailed));
+    links.iter().for_each(|link| link.close(CloseReason::ReportFailed));
 }
 
 #[cfg(test)]

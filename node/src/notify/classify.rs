@@ -258,7 +258,8 @@ impl Person {
 
 /// Whether a channel reports questions at all. Only such a channel gets reminders.
 pub(super) fn wants_questions(preferences: &Preferences) -> bool {
-    let by_type = crate::history::query::type_matches(EventKind::QuestionOpened.as_str(), &preferences.events);
+    let by_type =
+        crate::history::query::type_matches(EventKind::QuestionOpened.as_str(), &preferences.events);
     preferences.min_priority <= priority(EventKind::QuestionOpened)
         && (by_type || preferences.events.iter().any(|word| word == Group::Questions.name()))
 }

@@ -113,8 +113,11 @@ impl Listener {
     pub(super) async fn record_status(&self, channel: &str, last_message_id: Option<String>, failure: &str) {
         let known = self.term.raft.read(|state| state.channel(channel)?.progress.answers_failure.clone());
         if last_message_id.is_some() || known.map(|known| known.why).unwrap_or_default() != failure {
-            let note =
-                NoteListening { channel: channel.into(), last_answer_id: last_message_id, failure: failure.into() };
+            let note = NoteListening {
+                channel: channel.into(),
+                last_answer_id: last_message_id,
+                failure: failure.into(),
+            };
             Box::pin(self.term.propose(Command::NoteListening(note))).await.ok();
         }
     }

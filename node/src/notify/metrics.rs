@@ -9,7 +9,7 @@ use stratavore_model::State;
 use stratavore_model::channel::Service;
 
 use super::Notifier;
-use crate::health::family::{float, labels, single_gauge, counter};
+use crate::health::family::{counter, float, labels, single_gauge};
 
 type ByService = BTreeMap<(Service, &'static str), u64>;
 

@@ -133,7 +133,9 @@ impl Dialer {
         let answered = tokio::time::timeout(DIAL_TIMEOUT, connect_tls(config, address)).await.ok()?;
         let admission::Peer { actor, spki } = answered.ok()?.1;
         match actor {
-            Actor::Node(node) if self.registry.node_key_status(&actor, &spki) == KeyStatus::Admit => Some(node),
+            Actor::Node(node) if self.registry.node_key_status(&actor, &spki) == KeyStatus::Admit => {
+                Some(node)
+            }
             _ => None,
         }
     }

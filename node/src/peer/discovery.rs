@@ -54,7 +54,9 @@ impl Discovery {
             if missing.is_empty() {
                 return;
             }
-            if let Some(node) = self.dialer.identify_node_at(&candidate).await.filter(|node| missing.remove(node)) {
+            if let Some(node) =
+                self.dialer.identify_node_at(&candidate).await.filter(|node| missing.remove(node))
+            {
                 tracing::info!(%node, address = candidate, "node found at another address than its own");
                 self.dialer.set_found(node, candidate);
             }

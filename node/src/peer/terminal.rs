@@ -31,7 +31,12 @@ impl HostRoute {
     /// Returns the route from node `me` to the host, and the number of the agent's current connection. The
     /// replicated state decides which node is the gateway, because an older local connection may be dead and
     /// still look open until its idle timeout.
-    pub(crate) fn for_host(host: &HostRecord, me: NodeId, hub: &Hub, channels: &Channels) -> Option<(Self, u64)> {
+    pub(crate) fn for_host(
+        host: &HostRecord,
+        me: NodeId,
+        hub: &Hub,
+        channels: &Channels,
+    ) -> Option<(Self, u64)> {
         let gateway = host.gateway?;
         let route = if gateway == me {
             Self::Local(hub.connected(host)?)

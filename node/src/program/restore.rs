@@ -11,7 +11,7 @@ use stratavore_model::command::{
     CUT_KEYS_MAX, CreateToken, CutKeys, Joiner, RedeemToken, RemoveNode, SetNodeAddress,
 };
 use stratavore_model::{
-    Actor, NEWEST_CLUSTER_VERSION, ClusterId, Command, Entry, HostState, NodeAddresses, NodeId, Role, State,
+    Actor, ClusterId, Command, Entry, HostState, NEWEST_CLUSTER_VERSION, NodeAddresses, NodeId, Role, State,
     TokenId, UserName,
 };
 use stratavore_raft::{BackupError, BackupHeader, ReservedNode, RestoreParams};

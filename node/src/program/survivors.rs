@@ -81,7 +81,8 @@ pub(crate) async fn check_quorum_is_lost(dir: &DataDir, node: &NodeFile) -> Resu
     let me = NodeId(node.node_id);
     let own = dir.credentials(node)?;
     // Present a certificate from every CA, because a peer that was away may not know the newest one.
-    let known = state.cluster().map(|cluster| node_credentials(cluster, me, own.key(), &[], id::now().0 / 1000));
+    let known =
+        state.cluster().map(|cluster| node_credentials(cluster, me, own.key(), &[], id::now().0 / 1000));
     let own = Arc::new(known.transpose().unwrap_or_default().unwrap_or(own));
     let others = state.nodes().filter(|other| !other.removed && other.id != me);
     let asked = others.map(|other| {

@@ -18,7 +18,7 @@ use crate::health::clock::{Clock, ClockWatch};
 use crate::health::counted::EventMetrics;
 use crate::health::http::{self, Probes};
 use crate::health::metrics::Metrics;
-use crate::health::quarantine::{QuarantineGuard, Quarantine};
+use crate::health::quarantine::{Quarantine, QuarantineGuard};
 use crate::history::History;
 use crate::hosts::dispatch::Dispatch;
 use crate::hosts::forgotten;
@@ -32,7 +32,7 @@ use crate::leader::placement::PlacementCounters;
 use crate::leader::speculative::SpeculativePlacer;
 use crate::link::bundle::TrustUpdates;
 use crate::link::certificate::Issuer;
-use crate::link::endpoint::{CloseWaiter, AgentEndpoint};
+use crate::link::endpoint::{AgentEndpoint, CloseWaiter};
 use crate::link::handshake::Handshaker;
 use crate::link::hub::Hub;
 use crate::link::ingest::Ingest;
@@ -119,7 +119,8 @@ impl NodeParts {
         root: &Tasks,
         started: Instant,
     ) -> Result<Self, Failure> {
-        let counted = EventMetrics::new().map_err(|error| Failure::generic("a metric is not valid", &error))?;
+        let counted =
+            EventMetrics::new().map_err(|error| Failure::generic("a metric is not valid", &error))?;
         let me = NodeId(node.node_id);
         // A node that found its stored state damaged starts in quarantine and serves nothing, unless it is
         // the only voter (rule P24 in docs/protocol.md).
@@ -213,7 +214,8 @@ impl NodeParts {
 
     /// Starts the tasks that announce this node's addresses and that find nodes whose address has changed.
     pub(super) fn start_discovery(&self, groups: &Groups, at: NodeAddresses, peers: &[Advertise]) {
-        let named = peers.iter().map(|peer| address::host_port(&peer.host, peer.port.unwrap_or(daemon::RAFT_PORT)));
+        let named =
+            peers.iter().map(|peer| address::host_port(&peer.host, peer.port.unwrap_or(daemon::RAFT_PORT)));
         let discovery_task = Discovery {
             me: self.node,
             raft: self.raft.clone(),

@@ -207,7 +207,8 @@ impl Sessions {
 /// that this run wants to discard (rule S2).
 fn has_successor(state: &State, session_run: SessionRun) -> bool {
     let Some(session) = state.session(session_run.session) else { return true };
-    let epochs = [session.resume_point.map(|joint| joint.epoch), session.owner(state).and_then(|owner| owner.epoch)];
+    let epochs =
+        [session.resume_point.map(|joint| joint.epoch), session.owner(state).and_then(|owner| owner.epoch)];
     let scope = session_run.session.to_string();
     epochs.into_iter().any(|epoch| epoch > Some(session_run.epoch))
         || state.sessions().any(|fork| fork.awaited_origin().is_some_and(|origin| origin.scope == scope))

@@ -141,8 +141,9 @@ impl Sessions {
         person: &Actor,
         session_run: SessionRun,
     ) -> Option<Bytes> {
-        let (route, _) =
-            self.raft.read(|state| HostRoute::for_host(state.host(host)?, self.node, &self.hub, &self.channels))?;
+        let (route, _) = self
+            .raft
+            .read(|state| HostRoute::for_host(state.host(host)?, self.node, &self.hub, &self.channels))?;
         let lend = v1::LendStream {
             session: session.id.to_string(),
             epoch: Some(id::epoch(session_run.epoch)),

@@ -24,8 +24,14 @@ impl Sessions {
         if !self.may_hold_any() {
             return Ok(Vec::new());
         }
-        let mut ids: Vec<Uuid> =
-            self.initialized_store().await?.scopes().await?.iter().filter_map(|scope| scope.parse().ok()).collect();
+        let mut ids: Vec<Uuid> = self
+            .initialized_store()
+            .await?
+            .scopes()
+            .await?
+            .iter()
+            .filter_map(|scope| scope.parse().ok())
+            .collect();
         self.raft.read(|state| ids.retain(|id| state.session(*id).is_none()));
         ids.sort_unstable();
         Ok(ids)
@@ -78,8 +84,12 @@ fn row(id: Uuid, epoch: u64, begin: Begin, totals: Totals, closed: bool) -> Opti
     let session =
         SessionSpec { id, agent, needs, chat, workspace: Workspace::Worktree, ..SessionSpec::default() };
     let session = Some(Box::new(session));
-    let joint =
-        |host| ResumePoint { epoch: id::epoch_of(names::epoch(epoch)), host, after: None, at: Millis(begin.at_ms) };
+    let joint = |host| ResumePoint {
+        epoch: id::epoch_of(names::epoch(epoch)),
+        host,
+        after: None,
+        at: Millis(begin.at_ms),
+    };
     Some(SessionRecord {
         id,
         name: begin.name.parse().ok()?,

@@ -60,7 +60,8 @@ impl Sessions {
         channels: Channels,
         (config, data_dir): (&config::Sessions, &Path),
     ) -> Result<Self, Error> {
-        let members = members::Members { node, raft: raft.clone(), channels: channels.clone().with_own_connections() };
+        let members =
+            members::Members { node, raft: raft.clone(), channels: channels.clone().with_own_connections() };
         let options = Config {
             dir: data_dir.join("store"),
             bytes_max: config.bytes_max,

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use stratavore_model::command::{OpenQuestion, SettleQuestion};
-use stratavore_model::inbox::{QuestionContent, POLICY, QUESTION_BYTES_MAX, question_id};
+use stratavore_model::inbox::{POLICY, QUESTION_BYTES_MAX, QuestionContent, question_id};
 use stratavore_model::{Actor, Command, EventKind, HostId, State};
 use stratavore_proto::v1::{HostQuestion, QuestionNews, QuestionReceipt};
 use stratavore_raft::AppliedBatch;
@@ -25,7 +25,9 @@ pub(crate) async fn changed(changes: &mut Receiver<std::sync::Arc<AppliedBatch>>
         [EventKind::QuestionOpened, EventKind::QuestionAnswered, EventKind::QuestionClosed];
     loop {
         match changes.recv().await {
-            Ok(batch) if !batch.state_replaced && !batch.events.iter().any(|event| KINDS.contains(&event.kind)) => {}
+            Ok(batch)
+                if !batch.state_replaced && !batch.events.iter().any(|event| KINDS.contains(&event.kind)) => {
+            }
             Ok(_) | Err(RecvError::Lagged(_)) => return true,
             Err(RecvError::Closed) => return false,
         }

@@ -14,9 +14,12 @@ use super::fields::{Field, Stored, choice, message};
 macro_rules! commands {
     ($($name:ident { $($fields:tt)* })*) => {
         $(message!(model::command::$name as $name { $($fields)* });)*
-        choice!(Command as pb::entry::Command, "command", [$($name,)* Batch]);
+        choice!(Command as pb::entry::Command, "command", [$($name,)* Batch], StopWaitingForHost as ForgoList);
     };
 }
+
+// The message keeps the name that it had in the first release.
+message!(model::command::StopWaitingForHost as ForgoList { host, waited_ms });
 
 commands! {
     InitCluster {
@@ -71,7 +74,6 @@ commands! {
     FenceHost { host, host_epoch, waited_ms, runners }
     LeaseBounded { host, host_epoch, maintenance: maintenance_index }
     ConfirmReboot { host, host_epoch, waited_ms, runners }
-    StopWaitingForHost { host, waited_ms }
     DeclareRunnerDead { runner, seen }
     DeclareHostDead { host, seen }
     DrainHost { host }

@@ -221,9 +221,9 @@ macro_rules! message {
 }
 
 /// Implements [`Field`] for an enum that is stored as a `oneof` with the same variant names. A `oneof` that decodes as unset holds a
-/// variant of a newer program, which is an error.
+/// variant of a newer program, which is an error. `A as B` after the list adds the variant `A`, which the `oneof` calls `B`.
 macro_rules! choice {
-    ($model:ty as $($pb:ident)::+, $what:literal, [$($variant:ident),* $(,)?]) => {
+    ($model:ty as $($pb:ident)::+, $what:literal, [$($variant:ident),* $(,)?] $(, $own:ident as $stored:ident)*) => {
         impl Field for $model {
             type Pb = Option<$($pb)::+>;
 
@@ -231,6 +231,7 @@ macro_rules! choice {
                 use $($pb)::+ as Pb;
                 Some(match self {
                     $(Self::$variant(value) => Pb::$variant(value.store()),)*
+                    $(Self::$own(value) => Pb::$stored(value.store()),)*
                 })
             }
 
@@ -238,6 +239,7 @@ macro_rules! choice {
                 use $($pb)::+ as Pb;
                 Ok(match field.ok_or(RecordError::Unknown($what))? {
                     $(Pb::$variant(value) => Self::$variant(Stored::load(value)?),)*
+                    $(Pb::$stored(value) => Self::$own(Stored::load(value)?),)*
                 })
             }
         }

@@ -14,11 +14,11 @@ use std::sync::Arc;
 
 use model::command::{
     AdoptRunner, Assign, ChangeCa, ConfirmReboot, CordonHost, CreateToken, CutKeys, DeclareHostDead,
-    DeclareRunnerDead, DrainHost, DropHistory, EventRetention, FenceHost, Finalize, StopWaitingForHost, HostConnect,
+    DeclareRunnerDead, DrainHost, DropHistory, EventRetention, FenceHost, Finalize, HostConnect,
     HostReachable, HostUnreachable, InitCluster, Joiner, Kill, LabelHost, Launch, LeaseBounded, NodeNote,
     NoteForgotten, NoteHistory, NoteNode, Observation, Placement, RaiseIncarnation, RedeemToken, RegisterKey,
     RemoveHost, RemoveNode, Report, ReserveNode, ResetClock, Restart, RevokeToken, Selector, SetMaintenance,
-    SetNodeAddress, SetQuota, Trim,
+    SetNodeAddress, SetQuota, StopWaitingForHost, Trim,
 };
 use model::{Actor, Command, Entry, Epoch, EventId, HostId, Millis, NodeId, Row, RunnerId, TokenId};
 use stratavore_model as model;

@@ -144,7 +144,11 @@ fn evaluate(
         majority,
         agree: nodes_matching(true).collect(),
         differ: nodes_matching(false).collect(),
-        without_digest: answers.iter().filter(|(_, digest)| digest.is_none()).map(|(node, _)| *node).collect(),
+        without_digest: answers
+            .iter()
+            .filter(|(_, digest)| digest.is_none())
+            .map(|(node, _)| *node)
+            .collect(),
         disputed: majority.is_none() && distinct.len() > 1,
     }
 }

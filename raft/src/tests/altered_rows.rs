@@ -56,7 +56,10 @@ async fn p24_altered_rows_are_found_and_the_state_is_rebuilt_from_a_peer() {
     assert!(unknown.to_string().contains("node 9"), "{unknown}");
     let mut changes = nodes[&3].handle().changes();
     nodes[&3].handle().rebuild_state_from(NodeId(2)).await.unwrap();
-    assert!(changes.recv().await.unwrap().state_replaced, "subscribers are told to read the whole state again");
+    assert!(
+        changes.recv().await.unwrap().state_replaced,
+        "subscribers are told to read the whole state again"
+    );
     assert_eq!(nodes[&3].handle().state_damage(), None);
     assert_eq!(nodes[&3].handle().scrub().await.unwrap(), None);
     let last = propose(nodes[&3].handle(), 160..200).await;

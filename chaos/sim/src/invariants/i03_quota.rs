@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use stratavore_model::{Command, ProjectName, VERSION_6, RunnerRecord, State};
+use stratavore_model::{Command, ProjectName, RunnerRecord, State, VERSION_6};
 
 use super::super::world::World;
 use super::{Found, Step};

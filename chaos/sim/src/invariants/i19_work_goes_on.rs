@@ -2,7 +2,7 @@
 
 use stratavore_model::command::Observation;
 use stratavore_model::{
-    Command, OnDisconnect, VERSION_6, Reply, RestartPolicy, RunnerId, RunnerRecord, RunnerState, Want,
+    Command, OnDisconnect, Reply, RestartPolicy, RunnerId, RunnerRecord, RunnerState, VERSION_6, Want,
 };
 
 use super::super::world::World;

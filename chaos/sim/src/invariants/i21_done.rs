@@ -2,7 +2,7 @@
 //! remedy has to work.
 
 use stratavore_model::query::{resolve_host, resolve_runner};
-use stratavore_model::{Command, HostState, VERSION_6, Reply, RunnerState, State};
+use stratavore_model::{Command, HostState, Reply, RunnerState, State, VERSION_6};
 
 use super::super::world::World;
 use super::p04_time::STAMP_AHEAD_MS;

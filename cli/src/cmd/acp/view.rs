@@ -168,7 +168,8 @@ impl View {
         scratch.fetch(app, session, &from).await?;
         scratch.fetch(app, session, &to).await?;
         let newest = to.clone();
-        let files = scratch.run_blocking("compare the checkpoints", move |vault, _| vault.texts(&from, &to)).await?;
+        let files =
+            scratch.run_blocking("compare the checkpoints", move |vault, _| vault.texts(&from, &to)).await?;
         (self.shown, self.scratch) = (Some(newest), Some(scratch));
         self.send(SessionUpdate::ToolCall(diffs(&self.cwd, files)));
         Ok(true)

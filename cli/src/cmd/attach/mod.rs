@@ -158,7 +158,8 @@ async fn attach_across_restarts(
     if !options.raw {
         // Errors are ignored here, because the attach call reports them.
         let request = || GetRunnerRequest { runner: name.clone(), read: Some(ReadOptions { stale: true }) };
-        let lookup = app.client()?.attempt_once(async |channel| client::runners(channel).get_runner(request()).await);
+        let lookup =
+            app.client()?.attempt_once(async |channel| client::runners(channel).get_runner(request()).await);
         let runner = Box::pin(tokio::time::timeout(LOOKUP_TIMEOUT, lookup))
             .await
             .ok()
@@ -186,7 +187,9 @@ async fn attach_across_restarts(
             Err(failure) => return Err(failure),
             Ok((End::Detached, _)) => {
                 if !options.raw {
-                    view::print_message(&format!("detached from {name}; it goes on. next: stratavore attach {name}"));
+                    view::print_message(&format!(
+                        "detached from {name}; it goes on. next: stratavore attach {name}"
+                    ));
                 }
                 return OK;
             }
@@ -208,7 +211,9 @@ async fn attach_across_restarts(
                 }
             }
         };
-        if options.raw || !(next_start::is_waiting_for_restart(&end.runner) || next_start::may_follow(&end.runner, &end.exit))
+        if options.raw
+            || !(next_start::is_waiting_for_restart(&end.runner)
+                || next_start::may_follow(&end.runner, &end.exit))
         {
             return report_exit(&name, &end.runner, &end.exit);
         }
@@ -220,7 +225,9 @@ async fn attach_across_restarts(
                 let gave_up = view::runner::reached_restart_limit(&runner);
                 let code = report_exit(&name, &runner, runner.exit.as_ref().unwrap_or(&end.exit))?;
                 if gave_up {
-                    view::print_message(&format!("its restart policy has given up; next: stratavore restart {name}"));
+                    view::print_message(&format!(
+                        "its restart policy has given up; next: stratavore restart {name}"
+                    ));
                 }
                 return Ok(code);
             }

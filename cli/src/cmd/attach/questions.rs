@@ -59,7 +59,9 @@ pub(super) fn open(
 async fn watch_questions(client: &Client, session: String, sender: &mpsc::Sender<Update>) {
     let request = WatchQuestionsRequest { session, project: String::new() };
     loop {
-        match client.attempt_once(async |channel| client::inbox(channel).watch_questions(request.clone()).await).await
+        match client
+            .attempt_once(async |channel| client::inbox(channel).watch_questions(request.clone()).await)
+            .await
         {
             Ok(mut stream) => {
                 while let Ok(Some(update)) = stream.message().await {

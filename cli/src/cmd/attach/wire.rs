@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-use crate::client::{self, Client, AttemptError};
+use crate::client::{self, AttemptError, Client};
 use crate::errors::{Failure, Result};
 
 /// The capacity of the request queue. It is ample for keystrokes; a large paste has to wait for space.
@@ -156,7 +156,9 @@ impl<'a> Wire<'a> {
             return match failed {
                 AttemptError::Fatal(failure) => Event::Fatal(failure),
                 AttemptError::Refused(status) if !is_transient(&status) => Event::Refused(status),
-                AttemptError::Refused(_) | AttemptError::Unreached(_) | AttemptError::Broken(_) => self.schedule_reconnect(),
+                AttemptError::Refused(_) | AttemptError::Unreached(_) | AttemptError::Broken(_) => {
+                    self.schedule_reconnect()
+                }
             };
         }
     }

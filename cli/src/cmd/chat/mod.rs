@@ -9,7 +9,7 @@ mod turn;
 use std::time::{Duration, Instant};
 
 use clap::{Args, FromArgMatches};
-use stratavore_adapter::{Kind, ChatCommand, recognise};
+use stratavore_adapter::{ChatCommand, Kind, recognise};
 use stratavore_proto::v1::{KillRunnersRequest, Session};
 use uuid::Uuid;
 

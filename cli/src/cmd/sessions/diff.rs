@@ -31,7 +31,8 @@ pub(super) async fn run(app: &App, args: DiffArgs) -> Result<()> {
     let session = session::get(app, &args.session).await?;
     let content = content::read_fresh(app, &session, false).await?;
     let to = content.checkpoint_of_turn(&session, args.turn)?.checkpoint.clone();
-    let from = content.checkpoint_of_turn(&session, Some(args.turn.map_or(0, |turn| turn - 1)))?.checkpoint.clone();
+    let from =
+        content.checkpoint_of_turn(&session, Some(args.turn.map_or(0, |turn| turn - 1)))?.checkpoint.clone();
     let scratch = TempVault::new()?;
     // If the current directory is a clone of the same repository, reuse its git objects instead of fetching them.
     scratch.vault.borrow_from(&std::env::current_dir().unwrap_or_default()).ok();

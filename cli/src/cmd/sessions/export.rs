@@ -67,8 +67,10 @@ pub(super) async fn run(app: &App, args: ExportArgs) -> Result<()> {
 }
 
 async fn to_git(app: &App, session: &Session, content: &Content, dir: &Path) -> Result<()> {
-    let (checkpoint, doing) =
-        (content.checkpoint_of_turn(session, None)?.checkpoint.clone(), format!("export to {}", dir.display()));
+    let (checkpoint, doing) = (
+        content.checkpoint_of_turn(session, None)?.checkpoint.clone(),
+        format!("export to {}", dir.display()),
+    );
     let dir = std::path::absolute(dir).map_err(cannot(&doing))?;
     let git = |words: &[&str]| match Command::new("git")
         .arg("-C")

@@ -22,7 +22,7 @@ use super::list::Tab;
 use super::message::Message;
 use super::now_ms;
 use crate::app::App;
-use crate::client::{self, Client, AttemptError};
+use crate::client::{self, AttemptError, Client};
 use crate::errors::{Exit, Failure, Result};
 use crate::session;
 
@@ -82,11 +82,12 @@ impl Feed<'_> {
 
     /// Connects to one node and runs all streams and polls over that connection. Returns how the connection failed.
     async fn run_connection(self, client: &Client) -> AttemptError {
-        let channel = match timeout(TIMEOUT, client.attempt_once(async |channel| Ok(Response::new(channel)))).await {
-            Ok(Ok(channel)) => channel,
-            Ok(Err(failed)) => return failed,
-            Err(_) => return AttemptError::Unreached("no node answers".into()),
-        };
+        let channel =
+            match timeout(TIMEOUT, client.attempt_once(async |channel| Ok(Response::new(channel)))).await {
+                Ok(Ok(channel)) => channel,
+                Ok(Err(failed)) => return failed,
+                Err(_) => return AttemptError::Unreached("no node answers".into()),
+            };
         let all = async {
             self.fetch_status(&channel).await?;
             self.send(Message::RunnersBegin).await;
@@ -171,12 +172,12 @@ impl Feed<'_> {
         loop {
             let began = Instant::now();
             let message = match tab {
-                Tab::Budgets => {
-                    Message::Bill(Box::pin(self.fetch_bill()).await.map_err(|failure| failure.render_one_line()))
-                }
-                Tab::Audit => {
-                    Message::Audit(Box::pin(self.fetch_audit()).await.map_err(|failure| failure.render_one_line()))
-                }
+                Tab::Budgets => Message::Bill(
+                    Box::pin(self.fetch_bill()).await.map_err(|failure| failure.render_one_line()),
+                ),
+                Tab::Audit => Message::Audit(
+                    Box::pin(self.fetch_audit()).await.map_err(|failure| failure.render_one_line()),
+                ),
                 _ => return pending().await,
             };
             self.send(message).await;

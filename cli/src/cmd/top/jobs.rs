@@ -46,7 +46,8 @@ pub(super) async fn run(feed: Feed<'_>, effect: Effect) {
         Effect::Kill { runner, name } => Message::Done(kill(feed, runner, &name).await.map_err(describe)),
         Effect::Move { session, host, now } => {
             let show_progress = |text: &str| drop(feed.sender.try_send(Message::Done(Ok(text.to_owned()))));
-            let moved = Box::pin(relocate::move_session(feed.app, &session, &host, now, &show_progress)).await;
+            let moved =
+                Box::pin(relocate::move_session(feed.app, &session, &host, now, &show_progress)).await;
             Message::Done(
                 moved.map(|moved| format!("{} has moved to {}", moved.name, moved.host)).map_err(describe),
             )

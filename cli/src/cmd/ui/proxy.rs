@@ -22,7 +22,7 @@ use tower::ServiceExt;
 use uuid::Uuid;
 
 use super::gate::{Gate, Refusal};
-use crate::client::{Client, Dialer, AttemptError};
+use crate::client::{AttemptError, Client, Dialer};
 
 type Response = http::Response<Body>;
 

@@ -46,7 +46,7 @@ fn p14_absence_under_the_same_boot_is_lost_and_a_later_report_recovers() {
 }
 
 #[test]
-fn p14_what_is_missing_after_a_silence_is_not_found_by_the_end_of_another_one() {
+fn p14_an_unlisted_runner_stays_lost_when_its_host_renews_again() {
     let (mut lab, host, runner, _) = running();
     lab.unreachable(host).unwrap();
     lab.connect(host, "boot-a", 2, vec![]);
@@ -68,7 +68,7 @@ fn p14_absence_says_nothing_about_what_the_host_had_not_seen() {
 }
 
 #[test]
-fn p8_what_is_sent_behind_a_reboot_is_not_ended_by_it() {
+fn p8_a_runner_sent_after_a_reboot_is_not_ended_by_it() {
     let mut lab = Lab::new();
     lab.create_project("web", 3).unwrap();
     let (a, _) = lab.two_hosts(4);
@@ -86,7 +86,7 @@ fn p8_what_is_sent_behind_a_reboot_is_not_ended_by_it() {
 }
 
 #[test]
-fn p8_a_machine_that_has_nothing_of_an_epoch_does_not_end_what_its_original_runs() {
+fn p8_a_clones_report_does_not_end_a_runner_of_the_original() {
     let mut lab = Lab::new();
     lab.create_project("web", 3).unwrap();
     let (a, _) = lab.two_hosts(4);
@@ -101,7 +101,7 @@ fn p8_a_machine_that_has_nothing_of_an_epoch_does_not_end_what_its_original_runs
 }
 
 #[test]
-fn p30_an_end_that_is_told_again_does_not_end_what_was_placed_since() {
+fn p30_a_repeated_report_of_an_old_end_does_not_affect_a_later_start() {
     // Use cluster version 5, because from version 6 on a runner that the cluster knows only from a host's report cannot be restarted.
     let mut lab = crate::lab::founded_at(5);
     lab.create_project("web", 3).unwrap();
@@ -155,7 +155,7 @@ fn a_confirmed_reboot_settles_a_runner_that_was_killed_while_lost() {
 }
 
 #[test]
-fn p3_a_fenced_host_is_heard_again_only_when_nothing_covered_lives() {
+fn p3_a_fenced_host_is_admitted_only_when_no_covered_runner_is_alive() {
     let mut lab = Lab::new();
     lab.create_project("web", 3).unwrap();
     let (a, b) = lab.two_hosts(4);
@@ -211,7 +211,7 @@ fn p8_two_boots_taking_turns_are_a_cloned_machine() {
 }
 
 #[test]
-fn p8_a_late_hello_of_a_boot_that_is_over_makes_no_copy_of_the_next_one() {
+fn p8_a_delayed_hello_of_an_earlier_boot_is_not_taken_for_a_clone() {
     let (mut lab, host, ..) = running();
     lab.connect(host, "boot-c", 3, vec![]);
     lab.connect(host, "boot-b", 2, vec![]);
@@ -225,7 +225,7 @@ fn p8_a_late_hello_of_a_boot_that_is_over_makes_no_copy_of_the_next_one() {
 }
 
 #[test]
-fn p14_a_stranger_is_shown_and_can_be_killed() {
+fn p14_an_unknown_runner_is_shown_and_can_be_killed() {
     let mut lab = Lab::new();
     let host = lab.host("a", 4);
     let unknown_runner = lab.fresh_runner_id();

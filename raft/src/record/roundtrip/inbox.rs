@@ -1,7 +1,7 @@
 //! Sample data for the round-trip test: a question that an agent program has asked a person, and a policy that answers such questions
 //! automatically. Every field is set to an arbitrary value.
 
-use stratavore_model::inbox::{Answer, QuestionContent, Closed, PolicyRecord, QuestionRecord};
+use stratavore_model::inbox::{Answer, Closed, PolicyRecord, QuestionContent, QuestionRecord};
 use stratavore_model::{Actor, Epoch, HostId, Millis, Row};
 
 pub(super) fn rows() -> [Row; 2] {

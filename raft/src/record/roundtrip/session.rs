@@ -4,7 +4,7 @@ use model::command::{
     AdoptSession, DeleteSession, DropSessions, JoinSession, MoveSession, NotePressure, NotePrograms,
     NoteSessions, OpenStore, Preempt, SessionNote, SetSecret,
 };
-use model::session::{ResumePoint, Origin, Point, Summary, Workspace};
+use model::session::{Origin, Point, ResumePoint, Summary, Workspace};
 use model::{Actor, Command, Millis, Row, SecretBytes, SecretRecord, SessionRecord, SessionSpec};
 use stratavore_model as model;
 use uuid::Uuid;

@@ -73,7 +73,11 @@ fn every_spending_command_round_trips() {
         account: "a".into(),
         totals: vec![Total { reading: reading(), age_ms: 1 }],
         unproxied: true,
-        ask: Some(GrantRequest { revision: 1, running: Cost::default(), next: Cost { tokens: 2, micro_usd: 3 } }),
+        ask: Some(GrantRequest {
+            revision: 1,
+            running: Cost::default(),
+            next: Cost { tokens: 2, micro_usd: 3 },
+        }),
         limits: vec![limit()],
         closed: false,
     };

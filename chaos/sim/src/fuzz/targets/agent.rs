@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use prost::Message;
 use stratavore_agent::supervisor::{
-    Core, Effect, Identity, Inventory, LinkEvent, Effects, RunnerEvent, blank_report, on_link, on_message,
+    Core, Effect, Effects, Identity, Inventory, LinkEvent, RunnerEvent, blank_report, on_link, on_message,
     on_runner, on_tick,
 };
 use stratavore_node::sans_io::{NewConnection, Periods, SentState};
@@ -116,8 +116,13 @@ fn identity() -> Identity {
 pub(super) fn conversation() -> Vec<node_message::Message> {
     let host = CLUSTER.host();
     let Some(host_epoch) = host.host_epoch else { return Vec::new() };
-    let arrival =
-        NewConnection { host: host.id, serial: 1, host_epoch, known_starts: Default::default(), acknowledged: Vec::new() };
+    let arrival = NewConnection {
+        host: host.id,
+        serial: 1,
+        host_epoch,
+        known_starts: Default::default(),
+        acknowledged: Vec::new(),
+    };
     let periods = Periods { resync: Duration::from_secs(30), load_report: Duration::from_secs(10) };
     let mut messages = SentState::default().welcome(&CLUSTER.state, CLUSTER.index, arrival, periods);
     let orders = messages.iter().find_map(|message| match message {

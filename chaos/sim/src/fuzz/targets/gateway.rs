@@ -5,7 +5,7 @@ use std::time::Duration;
 use prost::Message;
 use stratavore_model::{Epoch, NodeId, RunnerRecord};
 use stratavore_node::sans_io::{
-    Leases, RenewalReply, check_cluster, hello_entry, decide_renewal, known_starts, outcome, report_entry,
+    Leases, RenewalReply, check_cluster, decide_renewal, hello_entry, known_starts, outcome, report_entry,
 };
 use stratavore_proto::v1::{self, agent_message};
 

@@ -199,7 +199,12 @@ impl Protocol {
 
     fn deadline_ns(&self, sent: u64) -> u64 {
         let lease_ns = LEASE_MS * 1_000_000;
-        let granted = AcceptedGrant { renewal_sent_ns: self.clock_ns(sent), lease_ns, hold_extension_ns: 0, unbounded: false };
+        let granted = AcceptedGrant {
+            renewal_sent_ns: self.clock_ns(sent),
+            lease_ns,
+            hold_extension_ns: 0,
+            unbounded: false,
+        };
         granted.first_deadline(DisconnectPolicy { keep: false, hold_ms: LEASE_MS }).ns()
     }
 

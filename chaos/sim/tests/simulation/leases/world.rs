@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use stratavore_model::query::Coverable;
 use stratavore_model::{Epoch, HostId, RunnerId};
-use stratavore_node::sans_io::{HostView, Leases, Moment, LeaseState as Applied};
+use stratavore_node::sans_io::{HostView, LeaseState as Applied, Leases, Moment};
 
 pub(crate) const NODES: usize = 3;
 pub(crate) const HOSTS: usize = 2;
