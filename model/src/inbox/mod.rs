@@ -164,7 +164,7 @@ pub fn question_id(session: Uuid, epoch: Epoch, key: &str) -> String {
     canonical::hash(&(session, epoch, key))[..5].iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Escapes terminal control characters and text direction overrides: people must see everything that they allow.
+/// Escapes control characters and characters that cannot be seen: people must see everything that they allow.
 #[must_use]
 pub fn visible(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
@@ -172,13 +172,19 @@ pub fn visible(text: &str) -> String {
         match c {
             '\n' | '\t' => shown.push(c),
             _ if c.is_control() => drop(write!(shown, "\\x{:02x}", u32::from(c))),
-            '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
-                shown.extend(c.escape_unicode());
-            }
+            _ if is_invisible(c) => shown.extend(c.escape_unicode()),
             _ => shown.push(c),
         }
     }
     shown
+}
+
+/// Characters without width, line separators, direction marks, Hangul fillers and tag characters. The command line has the same list
+/// in `cli/src/term/visible.rs`, because it does not link this crate.
+fn is_invisible(c: char) -> bool {
+    matches!(c, '\u{ad}' | '\u{34f}' | '\u{61c}' | '\u{180e}' | '\u{feff}' | '\u{fff9}'..='\u{fffb}')
+        || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}')
+        || matches!(c, '\u{115f}' | '\u{1160}' | '\u{3164}' | '\u{ffa0}' | '\u{e0000}'..='\u{e01ef}')
 }
 
 pub(crate) fn truncate_to(text: &str, bytes: usize) -> String {

@@ -83,14 +83,17 @@ fn a_question_is_shown_whole_as_text_and_only_to_developers_of_its_project() {
     let name = farm.asking_script();
     let long = "long ".repeat(2000);
     let message = format!(
-        "quince made-up-token \x1b]0;title\x07\x1b[2J\r\u{9b}1m\u{202e}\n0123456789  forged {long}end"
+        "quince made-up-token \x1b]0;title\x07\x1b[2J\r\u{9b}1m\u{202e}\u{200b}\u{e0041}\n0123456789  forged {long}end"
     );
     farm.rest(&name);
     farm.cli(&["resume", &name, "-m", &message]).ok();
     let id = farm.await_question(&name, "quince");
     let [listed, whole] = [&["inbox"][..], &["inbox", "show", &id]].map(|line| farm.cli(line).ok().stdout);
     for shown in [&listed, &whole] {
-        assert!(shown.contains(r"quince [secret] \x1b]0;title\x07\x1b[2J\x0d\x9b1m\u{202e}"), "{shown}");
+        assert!(
+            shown.contains(r"quince [secret] \x1b]0;title\x07\x1b[2J\x0d\x9b1m\u{202e}\u{200b}\u{e0041}"),
+            "{shown}"
+        );
         assert!(
             shown.contains("\n  | 0123456789  forged")
                 && !shown.contains(|c: char| c.is_control() && c != '\n')
