@@ -5,6 +5,7 @@
 use std::process::ExitCode;
 
 use clap::ArgMatches;
+use clap::parser::ValueSource;
 use stratavore_proto::v1;
 
 use super::launch::{self, LaunchArgs};
@@ -32,29 +33,9 @@ pub(crate) struct SmartArgs {
 impl SmartArgs {
     /// Whether no launch option was typed, so that an existing runner satisfies the command.
     pub(crate) fn is_bare(&self, typed: &ArgMatches) -> bool {
-        let ids = ["name", "env", "workdir", "host", "labels", "cpu", "memory", "command", "request_id"];
-        let options =
-            ["count", "slots", "no_tty", "restart", "on_disconnect", "hold", "no_queue", "detach", "new"];
-        self.launch.constraints.to_proto().is_none()
-            && !ids
-                .iter()
-                .chain(&options)
-                .chain(&[
-                    "priority",
-                    "together",
-                    "max_runtime",
-                    "stdin",
-                    "agent",
-                    "chat",
-                    "workspace",
-                    "from",
-                ])
-                .chain(&["model", "token_limit", "temperature"])
-                .any(|id| {
-                    typed
-                        .value_source(id)
-                        .is_some_and(|source| source == clap::parser::ValueSource::CommandLine)
-                })
+        let definition = <Self as clap::Args>::augment_args(clap::Command::new("stratavore"));
+        let mut options = definition.get_arguments().map(|argument| argument.get_id().as_str());
+        options.all(|id| id == "project" || typed.value_source(id) != Some(ValueSource::CommandLine))
     }
 }
 

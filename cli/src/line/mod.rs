@@ -324,4 +324,12 @@ mod tests {
         }
         assert!(!names.iter().any(|n| n == "supervise"));
     }
+
+    #[test]
+    fn a_launch_option_asks_for_a_new_runner_and_a_global_flag_does_not() {
+        for option in [["--isolation", "user"], ["--require", "gpu"], ["--model", "m"], ["--count", "1"]] {
+            assert!(smart(&["demo", option[0], option[1]]).1.new, "{option:?}");
+        }
+        assert!(!smart(&["demo", "--timeout", "5s"]).1.new);
+    }
 }
