@@ -80,7 +80,9 @@ impl PartialFile {
         let mut path = target.as_os_str().to_owned();
         path.push(".part");
         let path = PathBuf::from(path);
-        let opened = OpenOptions::new().write(true).create(true).truncate(true).mode(MODE).open(&path);
+        // A leftover file would keep its permissions and its readers. If it cannot be removed, `create_new` reports that.
+        std::fs::remove_file(&path).ok();
+        let opened = OpenOptions::new().write(true).create_new(true).mode(MODE).open(&path);
         let file = opened.map_err(|error| cannot_write(&path, &error))?;
         Ok(Self { path, file })
     }
@@ -127,5 +129,15 @@ mod tests {
         assert_eq!(std::fs::metadata(&target).unwrap().permissions().mode() & 0o777, MODE);
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
         assert!(PartialFile::create(&dir.path().join("none/backup")).is_err());
+    }
+
+    #[test]
+    fn a_leftover_partial_file_does_not_pass_on_its_permissions() {
+        let dir = tempfile::tempdir().unwrap();
+        let (target, leftover) = (dir.path().join("backup"), dir.path().join("backup.part"));
+        std::fs::write(&leftover, "old").unwrap();
+        std::fs::set_permissions(&leftover, std::fs::Permissions::from_mode(0o644)).unwrap();
+        PartialFile::create(&target).unwrap().finish(&target).unwrap();
+        assert_eq!(std::fs::metadata(&target).unwrap().permissions().mode() & 0o777, MODE);
     }
 }
