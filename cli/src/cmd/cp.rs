@@ -13,10 +13,11 @@ use clap::Args;
 use stratavore_journal::progress::{self, Meter, Unit};
 use stratavore_proto::v1::tunnel_open::Purpose;
 use stratavore_proto::v1::{Session, TunnelExec};
+use tempfile::NamedTempFile;
 
 use super::OK;
 use crate::app::App;
-use crate::errors::{Failure, Result};
+use crate::errors::{Exit, Failure, Result};
 use crate::session::tunnel::{self, TunnelReceiver, TunnelSender};
 use crate::session::{self, cannot};
 use crate::view;
@@ -115,8 +116,20 @@ async fn download(app: &App, session: &Session, from: &str, mut to: PathBuf) -> 
         .map_err(&write_failure)?;
     let (_sender, receiver) = run_script(app, session, &[SEND_SCRIPT, "cp", from]).await?;
     read_output(receiver, from, &mut temp_file, length).await?;
-    temp_file.persist(&to).map_err(|error| write_failure(error.error))?;
+    finish_download(temp_file, &to, length)?;
     Ok(length)
+}
+
+/// Renames the downloaded file to `to`, unless its size differs from `length`, the size that the original had before the copy.
+fn finish_download(temp_file: NamedTempFile, to: &Path, length: u64) -> Result<()> {
+    let write_failure = cannot(format!("write {}", to.display()));
+    let received = temp_file.as_file().metadata().map_err(&write_failure)?.len();
+    if received != length {
+        return Err(Failure::new(Exit::Generic, format!("cannot copy to {}", to.display()))
+            .cause(format!("the file changed during the copy: it had {length} bytes, and {received} arrived"))
+            .next("try again; for a file that keeps growing: stratavore exec SESSION -- cat PATH"));
+    }
+    temp_file.persist(to).map(drop).map_err(|error| write_failure(error.error))
 }
 
 async fn run_script(app: &App, session: &Session, words: &[&str]) -> Result<(TunnelSender, TunnelReceiver)> {
@@ -155,5 +168,25 @@ fn progress_reporter(total: u64) -> impl FnMut(usize) {
         meter
             .line(Instant::now(), "copying", Unit::Bytes, done, total)
             .inspect(|line| view::print_message(line));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_download_of_another_length_is_refused_and_leaves_no_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let to = dir.path().join("copy");
+        let finish = |length: u64| {
+            let mut temp_file = NamedTempFile::new_in(dir.path()).unwrap();
+            temp_file.write_all(b"four").unwrap();
+            finish_download(temp_file, &to, length)
+        };
+        assert!(finish(3).is_err() && finish(5).is_err());
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+        finish(4).unwrap();
+        assert_eq!(std::fs::read(&to).unwrap(), b"four");
     }
 }
