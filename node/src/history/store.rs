@@ -331,7 +331,8 @@ pub(crate) fn text(text: &str) -> String {
 
 /// Replaces escaped NUL characters, which Postgres's `jsonb` cannot hold.
 fn json(text: &str) -> String {
-    text.replace("\\u0000", "\\ufffd")
+    // Escaped backslashes are skipped, because a `u0000` that follows one is ordinary text.
+    text.split(r"\\").map(|part| part.replace(r"\u0000", r"\ufffd")).collect::<Vec<_>>().join(r"\\")
 }
 
 /// The columns that name an event.
@@ -362,4 +363,17 @@ pub(crate) fn link(row: &PgRow, column: usize) -> Result<Option<Link>, sqlx::Err
 /// The column has a different type.
 pub(crate) fn unsigned(row: &PgRow, column: usize) -> Result<u64, sqlx::Error> {
     Ok(u64::try_from(row.try_get::<i64, _>(column)?).unwrap_or(0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn json_replaces_nul_characters_and_keeps_text_that_looks_like_their_escape() {
+        for original in ["a\0b", r"\u0000", r"\\u0000", "\\\0", "\0\\u0000\0"] {
+            let stored = json(&serde_json::to_string(original).unwrap());
+            assert_eq!(serde_json::from_str::<String>(&stored).unwrap(), text(original));
+        }
+    }
 }
