@@ -40,7 +40,7 @@ impl Sessions {
                 continue;
             }
             let now = self.raft.read(State::now);
-            for id in self.ids(|session, _| session.active_at > archived) {
+            for id in self.raft.read(|state| active_since(state.sessions(), archived)) {
                 self.store.archive_soon(&id.to_string());
             }
             archived = now;
@@ -55,6 +55,7 @@ impl Sessions {
         }
     }
 
+    /// Returns at most [`DROPS_MAX`] matching ids. The next round of the cleanup finds the rest.
     fn ids(&self, wanted: impl Fn(&SessionRecord, &State) -> bool) -> Vec<Uuid> {
         self.raft.read(|state| {
             state.sessions().filter(|row| wanted(row, state)).map(|row| row.id).take(DROPS_MAX).collect()
@@ -116,9 +117,41 @@ impl Sessions {
     }
 }
 
+/// Returns the ids of all sessions that were active after `since`. There is no limit, because the next round
+/// asks only for later activity.
+fn active_since<'a>(sessions: impl Iterator<Item = &'a SessionRecord>, since: Millis) -> Vec<Uuid> {
+    sessions.filter(|session| session.active_at > since).map(|session| session.id).collect()
+}
+
 /// Returns the scopes from which sessions were launched, and the subset that has not been copied yet.
 fn origins(state: &State) -> (BTreeSet<String>, BTreeSet<String>) {
     let all = state.sessions().filter_map(|session| session.spec.session.as_ref()?.origin.as_ref());
     let awaited = state.sessions().filter_map(SessionRecord::awaited_origin);
     (all.map(|origin| origin.scope.clone()).collect(), awaited.map(|origin| origin.scope.clone()).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_recently_active_session_is_archived_however_many_there_are() {
+        let session = |active_at: u64| SessionRecord {
+            id: Uuid::new_v4(),
+            name: "web-1".parse().unwrap(),
+            project: "web".parse().unwrap(),
+            spec: Default::default(),
+            created_by: Actor::System,
+            runner: None,
+            resume_point: None,
+            requested_host: None,
+            summary: Default::default(),
+            created_at: Millis(0),
+            active_at: Millis(active_at),
+            losses: Vec::new(),
+            deleted: false,
+        };
+        let sessions: Vec<_> = (0..=2 * DROPS_MAX as u64).map(session).collect();
+        assert_eq!(active_since(sessions.iter(), Millis(0)).len(), 2 * DROPS_MAX);
+    }
 }
