@@ -10,7 +10,7 @@ use super::viewer::{Client, ViewerNeed};
 use super::wire::{self, kind};
 use crate::clock::boottime_ms;
 
-/// The most concurrent connections. Each viewer may queue 256 KiB, so the queues take at most 64 MiB.
+/// The most concurrent connections. Each viewer may queue 256 KiB of output, which makes 64 MiB for all of them.
 const CLIENTS_MAX: usize = 256;
 
 impl Shim {

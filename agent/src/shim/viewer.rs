@@ -129,9 +129,11 @@ impl Client {
         behind || !self.outbox.is_empty()
     }
 
-    /// Queues a frame that must arrive. A client that is not a viewer is disconnected if it lets these pile up.
+    /// Queues a frame that must arrive. A client that lets these pile up is disconnected. A viewer's limit is higher, so that output,
+    /// a snapshot and offered frames alone never reach it.
     pub(super) fn push(&mut self, frame: Vec<u8>) {
-        if self.queued > 2 * QUEUE_MAX && self.viewer.is_none() {
+        let limit = if self.viewer.is_some() { 4 * QUEUE_MAX + self.snapshot_backlog } else { 2 * QUEUE_MAX };
+        if self.queued > limit {
             self.dead = true;
             return;
         }
@@ -283,5 +285,24 @@ impl Client {
     pub(super) fn refuse(&mut self, code: &str, message: &str) {
         let refused = wire::Refused { code: code.into(), message: message.into() };
         self.push(wire::frame(kind::REFUSED, &refused));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_viewer_that_never_reads_its_replies_is_disconnected_but_not_for_a_large_snapshot() {
+        let (stream, _peer) = UnixStream::pair().unwrap();
+        let mut client = Client::new(1, stream);
+        client.viewer = Some(Viewer::from_snapshot("observer".into()));
+        client.snapshot(vec![0; 8 * QUEUE_MAX]);
+        client.push(vec![0; QUEUE_MAX]);
+        assert!(!client.dead);
+        for _ in 0..16 {
+            client.push(vec![0; QUEUE_MAX]);
+        }
+        assert!(client.dead && client.queued <= 13 * QUEUE_MAX, "{} bytes are queued", client.queued);
     }
 }
