@@ -15,6 +15,8 @@ use crate::epoch::Epoch;
 
 /// File name in the data directory.
 pub(crate) const SEEN_FILE: &str = "seen.json";
+/// The file's name until its first content is durable.
+const NEW_FILE: &str = "seen.json.new";
 
 /// The size of a slot: one sector, the unit that devices write atomically.
 const SLOT_BYTES: usize = 512;
@@ -66,8 +68,10 @@ impl WatermarkFile {
     /// I/O, and `InvalidData` when neither line is intact although the file is not empty.
     pub(crate) fn open(dir: &Path) -> io::Result<Self> {
         let path = dir.join(SEEN_FILE);
-        let file =
-            OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(&path)?;
+        let file = match OpenOptions::new().read(true).write(true).open(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Self::create(dir),
+            opened => opened?,
+        };
         let mut bytes = vec![0; SLOT_BYTES * SLOTS as usize];
         let length = read_up_to(&file, &mut bytes)?;
         let slots = bytes[..length].chunks(SLOT_BYTES).filter_map(parse);
@@ -79,11 +83,7 @@ impl WatermarkFile {
                 };
                 Ok(Self { file, write: slot.write, value })
             }
-            None if length == 0 => {
-                let fresh = Self::fresh(file)?;
-                File::open(dir)?.sync_all()?;
-                Ok(fresh)
-            }
+            None if length == 0 => Self::create(dir),
             None => Err(io::Error::new(
                 io::ErrorKind::InvalidData,
                 format!(
@@ -94,13 +94,18 @@ impl WatermarkFile {
         }
     }
 
-    /// Writes both slots, so that the blocks exist before a disk can run full.
-    fn fresh(file: File) -> io::Result<Self> {
+    /// Creates the file and writes both slots, so that the blocks exist before a disk can run full. The file gets its final name only
+    /// afterwards, because a power cut during the first write would leave no intact slot.
+    fn create(dir: &Path) -> io::Result<Self> {
+        let path = dir.join(NEW_FILE);
+        let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path)?;
         let mut fresh = Self { file, write: 0, value: Watermarks::default() };
         for _ in 0..SLOTS {
             fresh.save(Watermarks::default())?;
         }
         fresh.file.sync_all()?;
+        std::fs::rename(&path, dir.join(SEEN_FILE))?;
+        File::open(dir)?.sync_all()?;
         Ok(fresh)
     }
 
@@ -187,5 +192,20 @@ mod tests {
         std::fs::write(temp.path().join(SEEN_FILE), "garbage").unwrap();
         let error = WatermarkFile::open(temp.path()).unwrap_err();
         assert!(error.to_string().contains("remove it"), "{error}");
+    }
+
+    #[test]
+    fn an_interrupted_creation_leaves_nothing_that_prevents_the_next_start() {
+        let temp = tempfile::tempdir().unwrap();
+        let new = temp.path().join(NEW_FILE);
+        // A directory in its place makes the creation fail before the first write.
+        std::fs::create_dir(&new).unwrap();
+        assert!(WatermarkFile::open(temp.path()).is_err());
+        assert!(!temp.path().join(SEEN_FILE).exists());
+        std::fs::remove_dir(&new).unwrap();
+
+        std::fs::write(&new, "torn").unwrap();
+        assert_eq!(WatermarkFile::open(temp.path()).unwrap().value(), Watermarks::default());
+        assert!(temp.path().join(SEEN_FILE).exists() && !new.exists());
     }
 }
