@@ -217,7 +217,8 @@ impl Api {
     ) -> Result<StoreResponse, ApiError> {
         self.check_not_quarantined()?;
         let key = request.key.clone().unwrap_or_default();
-        self.require_scope(&who, &key.scope, matches!(request.verb, Some(Verb::Read(_)))).await?;
+        let reads = matches!(request.verb, Some(Verb::Read(_) | Verb::List(_)));
+        self.require_scope(&who, &key.scope, reads).await?;
         let is_new = |id| self.raft.read(|state| state.session(id).is_none());
         let is_shared =
             [names::PACK, names::HISTORY, names::HOME].iter().any(|kind| key.file.starts_with(kind));
@@ -235,7 +236,7 @@ impl Api {
         self.sessions.call(request).await
     }
 
-    /// Checks that the caller has permission in the project to which a scope of the store belongs. `reads` is false for a write or a
+    /// Checks that the caller has permission in the project to which a scope of the store belongs. `reads` is true for a read or a
     /// listing.
     pub(super) async fn require_scope(
         &self,

@@ -147,3 +147,23 @@ fn a_schedule_has_the_rights_that_its_person_has_when_it_fires() {
     farm.cli(&words("users remove lead")).ok();
     eventually_true("it to launch no more", SOON, || farm.cli(&["schedules"]).stdout.contains("not_allowed"));
 }
+
+#[test]
+fn a_developer_may_write_an_import_but_not_list_or_read_it_before_it_has_a_project() {
+    use v1::session_service_client::SessionServiceClient;
+    use v1::store_request::Verb;
+
+    let farm = LocalFarm::start();
+    project_with_session(&farm, "web");
+    let context = person(&farm, "dev", "--as developer --project web");
+    let key = v1::StoreKey { scope: uuid::Uuid::new_v4().to_string(), epoch: 0, file: "notes".into() };
+    let request = |verb| v1::StoreRequest { key: Some(key.clone()), verb: Some(verb), ..Default::default() };
+    api::runtime().block_on(async {
+        let mut client = SessionServiceClient::new(api::connect(&context).await.unwrap());
+        client.use_store(request(Verb::Append("text".into()))).await.unwrap();
+        for verb in [Verb::List(true), Verb::Read(4)] {
+            let refused = client.use_store(request(verb)).await.unwrap_err();
+            assert_eq!(refused.code(), tonic::Code::PermissionDenied, "{refused}");
+        }
+    });
+}
