@@ -65,16 +65,15 @@ fn p22_the_stored_log_of_version_6_gives_its_digest() {
 #[test]
 #[ignore = "writes the log of this version, until it is released: cargo test -p stratavore-raft write_the_log -- --ignored"]
 fn write_the_log_of_this_version() {
-    for (version, lab) in [(5, story::version_5()), (6, story::version_6())] {
-        assert_eq!(lab.term, TERM);
-        let logs = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/record/logs");
-        let mut file = std::fs::File::create(logs.join(format!("version-{version}.log"))).unwrap();
-        for entry in &lab.log {
-            let bytes = encode_entry(entry);
-            file.write_all(&u32::try_from(bytes.len()).unwrap().to_be_bytes()).unwrap();
-            file.write_all(&bytes).unwrap();
-        }
-        std::fs::write(logs.join(format!("version-{version}.digest")), hex(lab.state.digest()) + "\n")
-            .unwrap();
+    // Change this only to a version that is not released yet.
+    let (version, lab) = (6, story::version_6());
+    assert_eq!(lab.term, TERM);
+    let logs = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/record/logs");
+    let mut file = std::fs::File::create(logs.join(format!("version-{version}.log"))).unwrap();
+    for entry in &lab.log {
+        let bytes = encode_entry(entry);
+        file.write_all(&u32::try_from(bytes.len()).unwrap().to_be_bytes()).unwrap();
+        file.write_all(&bytes).unwrap();
     }
+    std::fs::write(logs.join(format!("version-{version}.digest")), hex(lab.state.digest()) + "\n").unwrap();
 }
