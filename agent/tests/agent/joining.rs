@@ -78,9 +78,13 @@ async fn another_cluster_never_sees_the_secret() {
 async fn what_is_no_token_and_who_does_not_answer() {
     let authority = Authority::new();
     let dir = tempfile::tempdir().unwrap();
-    let nonsense = join_with(dir.path(), "127.0.0.1:1", "svt1.host.nonsense", &[]).await;
+    // A socket that is bound but does not listen refuses connections.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let dead = socket.local_addr().unwrap().to_string();
+    let nonsense = join_with(dir.path(), &dead, "svt1.host.nonsense", &[]).await;
     assert_eq!(nonsense.status.code(), Some(2), "{}", text(&nonsense.stderr));
-    let nobody = join_with(dir.path(), "127.0.0.1:1", &authority.token().reveal(), &[]).await;
+    let nobody = join_with(dir.path(), &dead, &authority.token().reveal(), &[]).await;
     assert_eq!(nobody.status.code(), Some(7), "{}", text(&nobody.stderr));
     assert!(text(&nobody.stderr).contains("next: "));
 }

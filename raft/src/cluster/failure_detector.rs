@@ -122,7 +122,9 @@ impl FailureDetector {
 #[cfg(test)]
 mod tests {
     use crate::cluster::timings::RaftTimings;
-    use crate::tests::three_nodes::{Node, TIMEOUT, cluster_with, propose, wait_until_applied};
+    use crate::tests::three_nodes::{
+        Node, TIMEOUT, cluster_with, propose, refusing_port, wait_until_applied,
+    };
 
     use super::*;
 
@@ -169,8 +171,9 @@ mod tests {
         let nodes = cluster_with(timings_without_elections()).await;
         let leader = nodes[&1].handle();
         let term = leader.metrics().term;
-        // Nothing listens on the discard port, and the leader's own streams keep working.
-        leader.set_address(&leader.membership(), NodeId(1), "127.0.0.1:9".into()).await.unwrap();
+        // The new address refuses connections, and the leader's own streams keep working.
+        let (_socket, dead) = refusing_port();
+        leader.set_address(&leader.membership(), NodeId(1), dead).await.unwrap();
         let last = propose(leader, 10..20).await;
         for id in [2, 3] {
             wait_until_applied(&nodes[&id], last).await;

@@ -34,7 +34,7 @@ use crate::state::db::Identity;
 use crate::state::store::StateStore;
 use crate::tests::conformance::identity;
 use crate::tests::reopen::sample_log;
-use crate::tests::three_nodes::{Node, TIMEOUT, connector};
+use crate::tests::three_nodes::{Node, TIMEOUT, connector, refusing_port};
 use crate::types::{LogEntry, Member, Membership, StoredMembership, TypeConfig, Vote, log_id};
 
 fn network(connector: Connector) -> Network {
@@ -201,8 +201,8 @@ async fn an_exchange_that_answered_everything_ends_without_an_error() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unreachable_peer_is_not_dialled_before_there_is_a_request() {
     let dials = Arc::new(AtomicUsize::new(0));
-    // Nobody listens on the discard port.
-    let mut peer = peer(connector(dials.clone()), "127.0.0.1:9".into()).await;
+    let (_socket, dead) = refusing_port();
+    let mut peer = peer(connector(dials.clone()), dead).await;
     let nothing = futures::stream::pending::<AppendEntriesRequest<TypeConfig>>();
     let exchange = tokio::time::timeout(Duration::from_millis(200), peer.stream_append(nothing, option()));
     assert!(exchange.await.is_err(), "it waits for the first request");
@@ -213,6 +213,7 @@ async fn an_unreachable_peer_is_not_dialled_before_there_is_a_request() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p20_what_is_known_to_be_committed_is_applied_before_the_port_can_open() {
+    let (_socket, dead) = refusing_port();
     let dir = tempfile::tempdir().unwrap();
     let layout = Layout::new(dir.path());
     create_stores(&layout, &identity()).unwrap();
@@ -221,7 +222,7 @@ async fn p20_what_is_known_to_be_committed_is_applied_before_the_port_can_open()
         let mut entries = sample_log(12);
         // Two voters, and the other is down: there is no leader, and nothing new is committed.
         let nodes: std::collections::BTreeMap<u64, Member> =
-            [1, 2].map(|id| (id, Member { raft_address: "127.0.0.1:9".into() })).into();
+            [1, 2].map(|id| (id, Member { raft_address: dead.clone() })).into();
         let members = Membership::new(vec![[1, 2].into()], nodes).unwrap();
         entries[0] = LogEntry::new_membership(log_id(1, 0), members);
         log.blocking_append(entries).await.unwrap();

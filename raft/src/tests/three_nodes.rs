@@ -10,7 +10,7 @@ use futures::StreamExt;
 use stratavore_model as model;
 use stratavore_model::NodeId;
 use tempfile::TempDir;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::TcpListenerStream;
 
@@ -51,6 +51,14 @@ pub(crate) fn connector(dials: Arc<AtomicUsize>) -> Connector {
             Ok(Box::new(stream) as Box<dyn Transport>)
         })
     })
+}
+
+/// Returns a socket that is bound but does not listen, and its address. The address refuses connections while the socket is kept.
+pub(crate) fn refusing_port() -> (TcpSocket, String) {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let address = socket.local_addr().unwrap().to_string();
+    (socket, address)
 }
 
 impl Node {
@@ -228,7 +236,8 @@ pub(crate) async fn cluster_with(timings: RaftTimings) -> BTreeMap<u64, Node> {
         let seen = leader.membership();
         leader.add_learner(&seen, NodeId(id), nodes[&id].address.to_string()).await.unwrap();
         // A second change based on the view from before the first is refused.
-        assert!(leader.add_learner(&seen, NodeId(9), "127.0.0.1:1".into()).await.is_err());
+        let (_socket, dead) = refusing_port();
+        assert!(leader.add_learner(&seen, NodeId(9), dead).await.is_err());
     }
     let seen = leader.membership();
     leader.set_voters(&seen, [1, 2, 3].map(NodeId)).await.unwrap();
