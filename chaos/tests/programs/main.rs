@@ -23,6 +23,7 @@ mod history;
 mod idle_hosts;
 mod inbox;
 mod isolation;
+mod isolation_launches;
 mod join_login;
 mod kill_tree;
 mod late_address;
