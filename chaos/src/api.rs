@@ -1,4 +1,5 @@
-//! The public API as any client may use it: one open connection with a person's certificate, and calls with any bytes.
+//! A gRPC client for the public API, for tests and benchmarks. It connects with the certificate in a context file, which
+//! is a user's saved login to a cluster, and can send arbitrary bytes as a request.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::{Channel, Endpoint};
 
-/// The only context of a context file.
+/// Reads the single context in a context file.
 ///
 /// # Errors
 /// The file cannot be read or holds none.
@@ -24,7 +25,7 @@ pub fn context(file: &Path) -> anyhow::Result<Context> {
     contexts.contexts.into_values().next().with_context(|| format!("{} holds no context", file.display()))
 }
 
-/// The identity in a context file.
+/// Reads the CA, certificate and key from a context file.
 ///
 /// # Errors
 /// The file cannot be read or what it holds does not fit together.
@@ -60,7 +61,7 @@ pub async fn connect_to(file: &Path, address: String) -> anyhow::Result<Channel>
     Ok(Endpoint::from_static("http://stratavore").connect_with_connector(dial).await?)
 }
 
-/// Calls `path` with `body` as the message, whatever it is; the answer's bytes.
+/// Calls the RPC at `path` with `body` as the encoded request, and returns the encoded response.
 ///
 /// # Errors
 /// The server's status.
@@ -71,7 +72,7 @@ pub async fn call(channel: Channel, path: &'static str, body: Bytes) -> Result<B
     Ok(client.unary(tonic::Request::new(body), path, AnyBytes).await?.into_inner())
 }
 
-/// Whether a call of any kind is taken, without waiting for what it answers.
+/// Starts a unary or streaming RPC and returns as soon as the server accepts it.
 ///
 /// # Errors
 /// The server's refusal.
@@ -91,7 +92,7 @@ pub fn runtime() -> Arc<tokio::runtime::Runtime> {
     Arc::new(tokio::runtime::Runtime::new().expect("start a runtime"))
 }
 
-/// Messages that are nothing but bytes.
+/// A codec that passes messages through as raw bytes.
 #[derive(Clone, Copy, Debug, Default)]
 struct AnyBytes;
 

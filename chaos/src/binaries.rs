@@ -1,18 +1,18 @@
-//! Where the programs under test are.
+//! Locates the executables that tests and benchmarks run.
 
 use std::path::{Path, PathBuf};
 
 /// Overrides the directory, e.g. for a private copy that another user may execute.
 pub const DIRECTORY_VARIABLE: &str = "STRATAVORE_CHAOS_BIN_DIR";
 
-/// The four programs, all in one directory.
+/// The directory with the node, agent and CLI executables.
 #[derive(Clone, Debug)]
 pub struct Binaries {
     directory: PathBuf,
 }
 
 impl Binaries {
-    /// Those beside the running test or benchmark (so: of the same profile), or in [`DIRECTORY_VARIABLE`].
+    /// Finds the programs in [`DIRECTORY_VARIABLE`], or else next to the running test or benchmark.
     ///
     /// # Panics
     /// When one is missing; the message has the command that builds it.
@@ -26,7 +26,7 @@ impl Binaries {
         found
     }
 
-    /// Those of another release, in `directory`. The child programs of tests belong to no release and stay ours.
+    /// Uses the programs of another release from `directory`. [`Self::probe`] still comes from the current build.
     #[must_use]
     pub fn of(directory: &Path) -> Self {
         Self { directory: directory.to_path_buf() }
@@ -43,7 +43,7 @@ impl Binaries {
         path
     }
 
-    /// Where they are looked for.
+    /// Returns the directory of the current build's programs.
     #[must_use]
     pub fn directory() -> PathBuf {
         std::env::var_os(DIRECTORY_VARIABLE).map_or_else(beside_this_program, PathBuf::from)
@@ -67,7 +67,7 @@ impl Binaries {
         self.directory.join("stratavore")
     }
 
-    /// The simulator, which few need.
+    /// The simulator, which only a few tests need.
     ///
     /// # Panics
     /// As [`Self::locate`].
@@ -76,7 +76,7 @@ impl Binaries {
         self.existing("stratavore-sim", "-p stratavore-sim")
     }
 
-    /// Child programs of the tests.
+    /// The small helper program that tests launch as a runner's command.
     #[must_use]
     pub fn probe(&self) -> PathBuf {
         Self::directory().join("stratavore-probe")

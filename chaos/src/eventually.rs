@@ -1,18 +1,18 @@
-//! Polling with a bound: the only way a test waits.
+//! Polling with a timeout, which tests use to wait for a condition.
 
 use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 /// Bound for anything that normally takes milliseconds; generous, because test machines stall.
 pub const SOON: Duration = Duration::from_secs(60);
-/// Poll interval: short compared with every figure that a test may observe.
+/// The shortest poll interval. It is short compared with any duration that a test checks.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// Also pauses this many times as long as the poll took, since polling takes processor time from the work being awaited.
+/// After a slow poll, the pause is this many times the poll's duration, so that polling leaves CPU for the awaited work.
 const REST: u32 = 8;
-/// But never longer, however busy the machine is.
+/// The longest pause between polls.
 const REST_MAX: Duration = Duration::from_millis(500);
 
-/// Repeats `look` until it gives a value.
+/// Calls `look` until it returns `Ok`, and returns that value.
 ///
 /// # Panics
 /// When `bound` passes first, with `what` and the last reason that `look` gave.

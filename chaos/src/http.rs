@@ -1,4 +1,4 @@
-//! One HTTP/1.1 GET over loopback, enough for health and metrics.
+//! A minimal HTTP/1.1 GET client for the health and metrics pages of nodes on loopback.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};

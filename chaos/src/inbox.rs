@@ -1,4 +1,5 @@
-//! Sessions that ask for permission, for tests of every way to answer.
+//! Starts agent sessions that ask for permission to run a command, and waits for their questions in the inbox (the
+//! cluster's list of questions for people). Tests of the different ways to answer share these helpers.
 
 use serde_json::Value;
 
@@ -12,13 +13,13 @@ pub const ASKING_CLAUDE: [&str; 3] = ["claude", "--permission-mode", "manual"];
 pub const ASKING_SCRIPT: [&str; 3] = ["sh", "-c", include_str!("../asking-agent.sh")];
 
 impl LocalFarm {
-    /// As `inbox show` has it.
+    /// Returns a question as `inbox show` prints it.
     #[track_caller]
     pub fn question(&self, id: &str) -> Value {
         self.cli_until_ok(&["inbox", "show", id, "-o", "json"]).items("QuestionList").swap_remove(0)
     }
 
-    /// The session's open question that has these words in its text, once there is one; its id.
+    /// Waits for an open question of `session` that contains `words`, and returns its id.
     #[track_caller]
     pub fn await_question(&self, session: &str, words: &str) -> String {
         let began = std::time::Instant::now();
@@ -34,7 +35,7 @@ impl LocalFarm {
         })
     }
 
-    /// The question, once it is neither open nor waits for its receipt.
+    /// Waits until the host has confirmed the answer or the question is closed, and returns the question.
     #[track_caller]
     pub fn await_receipt(&self, id: &str) -> Value {
         eventually(&format!("the end of question {id}"), TIMEOUT, || {
@@ -49,7 +50,7 @@ impl LocalFarm {
 }
 
 impl SessionFarm {
-    /// An idle session of project `web` in an empty directory; its name.
+    /// Starts a session of project `web` in an empty directory, waits until it is idle, and returns its name.
     #[track_caller]
     pub fn asking(&self, flags: &[&str], command: &[&str]) -> String {
         if self
@@ -72,13 +73,13 @@ impl SessionFarm {
         self.asking(&["--chat"], &ASKING_CLAUDE)
     }
 
-    /// A chat with [`ASKING_SCRIPT`], which costs next to nothing.
+    /// Starts a chat with [`ASKING_SCRIPT`], which is much cheaper than Claude Code, and returns its name.
     #[track_caller]
     pub fn asking_script(&self) -> String {
         self.asking(&["--agent", "acp"], &ASKING_SCRIPT)
     }
 
-    /// Makes a chat ask whether it may run `echo WORD >>went-on`; the question's id.
+    /// Makes a chat ask whether it may run `echo WORD >>went-on`, and returns the question's id.
     #[track_caller]
     pub fn ask(&self, name: &str, word: &str) -> String {
         let command = format!("echo {word} >>went-on");
@@ -87,7 +88,8 @@ impl SessionFarm {
         self.await_question(name, &command)
     }
 
-    /// Waits for the receipt and the end of the turn. The command of [`Self::ask`] must have run exactly once.
+    /// Waits until the question is answered and the turn has ended, and checks that the command of [`Self::ask`] ran
+    /// exactly once.
     #[track_caller]
     pub fn went_on_once(&self, name: &str, id: &str, word: &str) -> Value {
         let question = self.await_receipt(id);

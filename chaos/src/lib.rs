@@ -1,8 +1,8 @@
-//! Black-box harness: starts, kills and scans the real programs, drives them through real terminals, and measures them. Nothing here
-//! reads a private type of the product: it knows only the command line, the wire and `/proc`. The simulator, a separate package in
-//! `chaos/sim`, runs the product's decision logic without the product.
+//! A black-box harness for tests and benchmarks. It starts and kills the real programs, drives them through real
+//! terminals, and measures them. It uses only the command line, the network protocols and `/proc`. The simulator in
+//! `chaos/sim` is a separate package, which runs the decision logic without real processes.
 //!
-//! Every method that checks something panics with what it waited for: this is a library for tests.
+//! Because this is a test library, a failed check panics with a message that says what was expected.
 
 pub mod api;
 pub mod bench;

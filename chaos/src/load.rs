@@ -1,5 +1,5 @@
-//! Load generator: clients that each have one request in flight, and their results. The same driver drives the product and its peers, so
-//! that a ratio compares servers.
+//! A load generator whose clients each keep one request in flight. Benchmarks use it for both Stratavore and etcd, so
+//! that differences in the results come from the servers.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -11,10 +11,10 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::bench::samples::Samples;
 
-/// How long a request may take after the measured time is over; then its client is given up.
+/// How long a request may take after the measured period before it counts as failed.
 const GRACE: Duration = Duration::from_secs(30);
 
-/// After a failure, so that a dead server is not asked in a hot loop.
+/// The pause after a failure, which avoids a busy loop against a dead server.
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// One client.
@@ -23,31 +23,31 @@ pub trait Operation: Send + 'static {
     fn once(&mut self) -> impl Future<Output = Result<u64, String>> + Send;
 }
 
-/// For how long.
+/// The duration of a load run.
 #[derive(Clone, Copy, Debug)]
 pub struct Span {
-    /// Not measured, at the beginning.
+    /// The warm-up period, which is not measured.
     pub warm: Duration,
-    /// Measured, behind it.
+    /// The measured period, which follows the warm-up.
     pub measured: Duration,
 }
 
 impl Span {
-    /// Half a second of warm-up, then so many seconds.
+    /// Half a second of warm-up, followed by `measured` seconds.
     #[must_use]
     pub const fn seconds(measured: u64) -> Self {
         Self { warm: Duration::from_millis(500), measured: Duration::from_secs(measured) }
     }
 }
 
-/// What a run gave.
+/// The results of a load run.
 #[derive(Clone, Debug, Default)]
 pub struct Load {
     /// Commands a second.
     pub rate: f64,
     /// Median time of a request in milliseconds.
     pub p50: f64,
-    /// 99th percentile of it.
+    /// The 99th percentile of request time in milliseconds.
     pub p99: f64,
     /// Requests that failed.
     pub failed: u64,
@@ -64,7 +64,7 @@ struct Seen {
     why: Option<String>,
 }
 
-/// Every client asks, waits for the answer, and asks again. A failure is counted, and the first one is shown.
+/// Runs each client in a loop of request and response. Counts failures and prints the reason for one of them.
 pub async fn closed_loop<O: Operation>(clients: Vec<O>, span: Span) -> Load {
     let from = Instant::now() + span.warm;
     let upto = from + span.measured;
@@ -115,7 +115,7 @@ async fn run<O: Operation>(mut client: O, from: Instant, upto: Instant) -> Seen 
     seen
 }
 
-/// All clients together make `total` requests; how long that took.
+/// Makes `total` requests across all clients, and returns the elapsed time.
 ///
 /// # Panics
 /// When a request fails, or one is not answered in time.

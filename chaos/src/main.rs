@@ -1,5 +1,5 @@
-//! `stratavore-chaos bench`: measures every figure on the programs next to this one. Commands that need the product's libraries are
-//! forwarded to `stratavore-sim`.
+//! The `stratavore-chaos` program. It runs benchmarks on the executables in its own directory, records a release for
+//! compatibility tests, provides helpers for demos, and forwards simulator commands to `stratavore-sim`.
 
 use std::ffi::OsString;
 use std::io::Write;
@@ -18,11 +18,11 @@ use stratavore_chaos::services::{Consumer, Vhost, shared};
 use stratavore_chaos::spawned::no_more;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Whoever drives load must cost little beside the servers: they share the processors.
+/// A fast allocator keeps the load generator cheap, since it shares the processors with the servers.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// As shells report an end by SIGINT.
+/// The exit code that shells report for SIGINT.
 const INTERRUPTED: i32 = 130;
 
 #[derive(Debug, Parser)]
@@ -43,19 +43,19 @@ enum Command {
         #[arg(long)]
         long: bool,
     },
-    /// `stratavore-sim`: play the product's decisions in a virtual world that is against them, seed by seed.
+    /// `stratavore-sim`: run the cluster's decision logic in a simulation with random faults, one seed at a time.
     #[command(disable_help_flag = true)]
     Sim(Handed),
-    /// `stratavore-sim mutants`: make mistakes on purpose and see which seed notices.
+    /// `stratavore-sim mutants`: inject known bugs and report which seed detects each.
     #[command(disable_help_flag = true)]
     Mutants(Handed),
-    /// `stratavore-sim fuzz`: give everything that reads bytes of others bytes that nobody would write.
+    /// `stratavore-sim fuzz`: feed malformed input to every parser of untrusted data.
     #[command(disable_help_flag = true)]
     Fuzz(Handed),
     /// `stratavore-sim alter-row`: change the rows of a stopped node, so that they differ from the others'.
     #[command(disable_help_flag = true)]
     AlterRow(Handed),
-    /// Live with the programs of a release, and leave in its directory what it promised and stored: chaos/releases/README.md.
+    /// Run a scenario with a release's programs and record its interface and data: see chaos/releases/README.md.
     Record {
         /// Where its three programs are.
         #[arg(long, value_name = "DIR")]
@@ -64,16 +64,17 @@ enum Command {
         #[arg(value_name = "DIR")]
         into: PathBuf,
     },
-    /// Print every message of a broker on this machine, a line of its body each, until it is told to end. For demo-history.
+    /// Print the body of every message from a local broker, one per line, until killed. For demo-history.
     Consume {
         /// The broker's port.
         #[arg(long, value_name = "PORT")]
         port: u16,
-        /// Of user stratavore.
+        /// The password of the broker's user stratavore.
         #[arg(long, value_name = "PASSWORD")]
         password: String,
     },
-    /// Play Telegram and a person who presses a button twice. The first line is the URL and the bot's token. For demo-inbox.
+    /// Simulate Telegram and a person who presses a button twice. The first line is the URL and the bot's token. For
+    /// demo-inbox.
     Telegram {
         /// Words of the message to wait for.
         #[arg(long, value_name = "WORDS")]
@@ -82,11 +83,11 @@ enum Command {
         #[arg(long, value_name = "LABEL")]
         press: String,
     },
-    /// Keep one broker for all tests that only want one, until none has used it for a while. They start it themselves.
+    /// Run the broker that tests share, until it has been unused for a while. Tests start this themselves.
     ShareBroker,
 }
 
-/// What the simulator is given as it is.
+/// Arguments that are passed unchanged to the simulator.
 #[derive(Debug, Args)]
 struct Handed {
     #[arg(value_name = "ARGUMENTS", trailing_var_arg = true, allow_hyphen_values = true)]
@@ -97,7 +98,7 @@ fn names() -> Vec<&'static str> {
     ALL.iter().map(|b| b.name).collect()
 }
 
-/// Whoever is told to end takes its clusters along.
+/// On SIGTERM or SIGINT, kills all processes that the benchmarks started, and exits.
 fn end_with_children() {
     std::thread::spawn(|| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -138,7 +139,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Becomes the simulator; comes back only when there is none.
+/// Replaces this process with the simulator. Returns only if that fails.
 fn simulator(command: Option<&str>, handed: &Handed) -> ExitCode {
     let program = Binaries::directory().join("stratavore-sim");
     let error = std::process::Command::new(&program).args(command).args(&handed.arguments).exec();
@@ -147,7 +148,7 @@ fn simulator(command: Option<&str>, handed: &Handed) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Between two looks at what has come.
+/// The interval between checks for new messages.
 const CONSUME_PERIOD: Duration = Duration::from_millis(100);
 
 fn consume(port: u16, password: &str) -> ExitCode {
@@ -190,7 +191,7 @@ fn bench(only: &[String], effort: Effort) -> ExitCode {
     for benchmark in ALL.iter().filter(wanted) {
         let began = Instant::now();
         eprintln!("# {}", benchmark.name);
-        // One that fails has said why, and its cluster has gone with it; the others still count.
+        // A failed benchmark has printed its panic and dropped its cluster, so the others can still run.
         let Ok(figures) = std::panic::catch_unwind(|| (benchmark.run)(effort)) else {
             eprintln!("  {} FAILED", benchmark.name);
             code = ExitCode::FAILURE;

@@ -1,4 +1,4 @@
-//! A small control group for a host to run in, below the test's own.
+//! Creates a memory-limited cgroup, so that tests can run a host that is short of memory.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,17 +8,17 @@ use crate::eventually::{SOON, eventually_true};
 const V1: &str = "/sys/fs/cgroup/memory";
 const V2: &str = "/sys/fs/cgroup";
 
-/// Is removed when it is dropped, which has to be after its processes have ended.
+/// A cgroup that is removed on drop. Its processes must have exited by then.
 #[derive(Debug)]
 pub struct MemoryGroup {
     dir: PathBuf,
-    /// Where this process was.
+    /// The cgroup that this process originally belonged to.
     home: PathBuf,
     is_v1: bool,
 }
 
 impl MemoryGroup {
-    /// None without root's rights.
+    /// Creates a cgroup limited to `limit_mib`. Returns `None` unless this process is root.
     ///
     /// # Panics
     /// When root cannot make one.
@@ -43,7 +43,7 @@ impl MemoryGroup {
         let (group, bytes) = (Self { dir, home, is_v1 }, (limit_mib << 20).to_string());
         let limit = if is_v1 { "memory.limit_in_bytes" } else { "memory.max" };
         fs::write(group.dir.join(limit), bytes).expect("limit a control group");
-        // Missing where the kernel counts no swap.
+        // Disable swapping. The file is missing on kernels without swap accounting.
         fs::write(group.dir.join(if is_v1 { "memory.swappiness" } else { "memory.swap.max" }), "0").ok();
         Some(group)
     }
@@ -59,7 +59,7 @@ impl MemoryGroup {
         enter(&self.home);
     }
 
-    /// What its processes hold, without caches.
+    /// Returns the memory that the group's processes use, excluding caches.
     #[must_use]
     pub fn used_mib(&self) -> u64 {
         self.sum("memory.stat", &if self.is_v1 { ["total_rss", "total_shmem"] } else { ["anon", "shmem"] })

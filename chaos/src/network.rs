@@ -1,5 +1,5 @@
-//! A separate network for every member of a farm: one bridge, and per member a namespace with one address on it. Members can be
-//! disconnected, or partitioned from each other. Needs root; loopback farms need none of this.
+//! Gives each node and agent of a test cluster its own network namespace on a shared bridge, so that tests can
+//! disconnect members or partition them from each other. This needs root.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -9,10 +9,11 @@ use std::process::{Command, Stdio};
 /// The bridge has the first address of the network; members are counted from here.
 const FIRST_MEMBER: u8 = 10;
 
-/// Interface names are at most 15 characters long: a letter or two, these, and a member's number.
+/// The length of the random tag in interface names. With a prefix and the member's number, a name must fit in 15
+/// characters.
 const TAG_CHARS: usize = 8;
 
-/// A bridge with namespaces around it; taken away when dropped.
+/// A bridge and its members' namespaces, which are removed on drop.
 #[derive(Debug)]
 pub struct Network {
     tag: String,
@@ -22,7 +23,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// Whether this process may make namespaces; else tests that need one say so and pass.
+    /// Whether this process can create namespaces. If it cannot, tests that need them print a note and pass.
     #[must_use]
     pub fn is_possible() -> bool {
         rustix::process::geteuid().is_root()
@@ -47,7 +48,7 @@ impl Network {
         network
     }
 
-    /// Adds a member, or finds it again; its name and its address.
+    /// Adds a member unless it exists, and returns its name and address.
     ///
     /// # Panics
     /// When it cannot be made.
@@ -93,7 +94,7 @@ impl Network {
         std::thread::scope(|scope| scope.spawn(inside).join()).expect("work in a namespace")
     }
 
-    /// Pulls the member's cable.
+    /// Takes the member's network link down.
     ///
     /// # Panics
     /// When there is no such member.
@@ -101,7 +102,7 @@ impl Network {
         ip(&["link", "set", &self.cable(name), "down"]);
     }
 
-    /// Puts the member's cable back.
+    /// Brings the member's network link up again.
     ///
     /// # Panics
     /// When there is no such member.
@@ -109,7 +110,7 @@ impl Network {
         ip(&["link", "set", &self.cable(name), "up"]);
     }
 
-    /// From now on two members see nothing of each other, and everything else as before.
+    /// Blocks traffic between two members, without affecting their other connections.
     ///
     /// # Panics
     /// When one of them is not on this network.

@@ -1,4 +1,4 @@
-//! The numbered lines of the `lines` probe: proves that a stream lost nothing and doubled nothing.
+//! Parses the numbered lines that `stratavore-probe lines` prints, to check that a stream lost and duplicated nothing.
 
 /// Numbers of all complete lines `L00000000E` in the order of their arrival.
 #[must_use]
@@ -18,7 +18,7 @@ pub fn numbers(stream: &[u8]) -> Vec<u64> {
     found
 }
 
-/// What the probe said at its end: how many lines it wrote.
+/// Returns the line count that the probe printed before it exited.
 #[must_use]
 pub fn total(stream: &[u8]) -> Option<u64> {
     let text = String::from_utf8_lossy(stream);

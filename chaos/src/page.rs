@@ -8,7 +8,7 @@ use crate::farm::LocalFarm;
 use crate::spawned::Spawned;
 
 const TIMEOUT: Duration = Duration::from_secs(540);
-/// For developers of the page; `node/ui/test/browser.mjs` says what they do.
+/// Environment variables that are passed on to the scripts. `node/ui/test/browser.mjs` describes them.
 const PASSED_ON: [&str; 3] =
     ["STRATAVORE_PAGE_PICTURES", "STRATAVORE_PAGE_FILES", "STRATAVORE_PAGE_PATIENCE"];
 
@@ -16,7 +16,7 @@ fn in_repository(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
 }
 
-/// `deploy/page.sh`, which must succeed.
+/// Runs `deploy/page.sh VERB` and checks that it succeeds.
 #[track_caller]
 pub fn tools(verb: &str) {
     let output =
@@ -24,7 +24,7 @@ pub fn tools(verb: &str) {
     assert!(output.status.success(), "deploy/page.sh {verb}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Runs a script as the farm's administrator, through the nodes in this order. It must succeed; returns its output.
+/// Runs a script as the cluster's administrator against `endpoints`, checks that it succeeds, and returns its output.
 #[track_caller]
 pub fn drive(farm: &LocalFarm, endpoints: &str, script: &str, arguments: &[&str]) -> String {
     tools("install");

@@ -1,4 +1,4 @@
-//! Free ports below 32768: above lies the range from which the kernel takes source ports.
+//! Reserves blocks of free ports for tests. All are below 32768, where the kernel's ephemeral range begins.
 //!
 //! A process keeps its block until it exits. Otherwise the port of a killed node would look free to other tests, and a test that checks
 //! who answers there would reach another test's node.
@@ -14,7 +14,7 @@ use rustix::fs::{FlockOperation, flock};
 const FIRST: u16 = 20_000;
 /// End of the range (exclusive).
 const END: u16 = 32_000;
-/// Where `up` looks for the ports of its own Postgres and RabbitMQ, knowing nothing of the locks here.
+/// The range that `stratavore up` uses for its own Postgres and RabbitMQ. It is skipped because `up` ignores our locks.
 const OF_LOCAL_SERVERS: std::ops::Range<u16> = 25_400..26_300;
 /// Ports of one node, taken as one block.
 const BLOCK: u16 = 10;
@@ -43,7 +43,7 @@ pub struct Ports {
 }
 
 impl Ports {
-    /// A block that nobody uses now, and nobody else gets while this process lives.
+    /// Reserves a block of unused ports until this process exits.
     ///
     /// # Panics
     /// When no free block is found, or the directory of the locks cannot be made.

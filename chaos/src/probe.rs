@@ -1,6 +1,5 @@
-//! The child programs of tests and benchmarks: one small binary without a runtime, so that its own start is cheap.
-//!
-//! `stratavore-probe <what> [arguments]`; every argument list is short enough to be read where it is used.
+//! `stratavore-probe MODE [ARGUMENTS]` is the program that tests and benchmarks launch as a runner's command. It has no
+//! async runtime, so it starts quickly. Each mode is documented at its function.
 
 use std::ffi::OsString;
 use std::fs::{File, OpenOptions};
@@ -13,7 +12,7 @@ use std::time::{Duration, Instant};
 use rustix::termios::{OptionalActions, tcgetattr, tcsetattr};
 use rustix::time::{ClockId, clock_gettime};
 
-/// Writes are of one page: a PTY hands on less than that at a time anyway.
+/// The size of a write. A PTY passes on at most one page at a time anyway.
 const CHUNK_BYTES: usize = 4096;
 /// How often a probe looks for the file it waits for.
 const LOOK_EVERY: Duration = Duration::from_millis(2);
@@ -68,8 +67,8 @@ fn await_file(file: &Path) {
     }
 }
 
-/// `lines GO STOP PER-SECOND CODE`: after GO exists, numbered lines `L00000000E` until STOP exists; exits with CODE.
-/// A GO that is not empty allows as many lines as it has bytes, and may grow.
+/// `lines GO STOP PER-SECOND CODE`: waits for the file GO, prints numbered lines (`L00000000E`) until the file STOP
+/// exists, and exits with CODE. If GO is not empty, its current size in bytes limits the number of lines.
 fn lines(go: &Path, stop: &Path, per_second: u64, code: u64) -> io::Result<ExitCode> {
     let mut out = io::stdout().lock();
     writeln!(out, "waiting")?;
@@ -80,7 +79,7 @@ fn lines(go: &Path, stop: &Path, per_second: u64, code: u64) -> io::Result<ExitC
     while !stop.exists() {
         let allowed = Some(go.metadata()?.len()).filter(|lines| *lines > 0).unwrap_or(u64::MAX);
         if written >= allowed {
-            // No burst makes up for the time spent waiting.
+            // Restart the rate calculation, so that no burst of lines follows the wait.
             (since, before) = (Instant::now(), written);
         }
         let elapsed_ms = u64::try_from(since.elapsed().as_millis()).unwrap_or(0);
@@ -122,7 +121,7 @@ fn asked(lines: u64) -> io::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// `flood GO BYTES`: after GO exists, BYTES bytes of numbered 64-byte lines as fast as they are taken.
+/// `flood GO BYTES`: waits for the file GO, then prints BYTES bytes of numbered 64-byte lines as fast as possible.
 fn flood(go: &Path, bytes: u64) -> io::Result<ExitCode> {
     raw_terminal()?;
     let mut out = io::stdout().lock();
@@ -140,7 +139,7 @@ fn flood(go: &Path, bytes: u64) -> io::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Raw mode where stdin is a terminal; nothing where it is a pipe.
+/// Puts stdin into raw mode if it is a terminal.
 fn raw_terminal() -> io::Result<()> {
     if let Ok(mut modes) = tcgetattr(io::stdin()) {
         modes.make_raw();
@@ -149,7 +148,7 @@ fn raw_terminal() -> io::Result<()> {
     Ok(())
 }
 
-/// `echo`: says `ready`, then gives every byte back itself (not the line discipline).
+/// `echo`: prints `ready`, then echoes every input byte itself, with the terminal's own echo off.
 fn echo() -> io::Result<ExitCode> {
     raw_terminal()?;
     let (mut input, mut out) = (io::stdin().lock(), io::stdout().lock());
@@ -187,7 +186,7 @@ fn modes() -> io::Result<ExitCode> {
     hold()
 }
 
-/// `hold …`: stays until it is killed; its arguments make it easy to find.
+/// `hold …`: sleeps until it is killed. Extra arguments let a test find the process.
 fn hold() -> ! {
     loop {
         std::thread::park();

@@ -1,4 +1,5 @@
-//! Inspects the machine through `/proc`, to check from outside that "no process is left".
+//! Finds, measures and kills processes through `/proc`. Tests use it to check that nothing is left running. A shim is
+//! the process that owns a runner's terminal, and its guardian is a companion process with the same command line.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -9,7 +10,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal};
 
-/// Each round of killing finds what the round before missed because it was just being forked.
+/// Killing is repeated, because a round can miss a process that is just being forked.
 const KILL_ROUNDS: u32 = 100;
 const KILL_PAUSE: Duration = Duration::from_millis(10);
 
@@ -53,7 +54,8 @@ impl Seen {
         })
     }
 
-    /// Whether arguments, environment, working directory or (of the product's programs) open files name `text`.
+    /// Whether `text` occurs in the arguments, environment or working directory, or for Stratavore's programs in an open
+    /// file's path.
     #[must_use]
     pub fn mentions(&self, text: &str) -> bool {
         let names = |path: &Path| contains(path.as_os_str().as_bytes(), text.as_bytes());
@@ -63,7 +65,8 @@ impl Seen {
             || self.is_ours() && self.open_files().iter().any(|f| names(f))
     }
 
-    /// Shims clear their environment and change to `/`, so only their open files show whose they are.
+    /// Whether this is a Stratavore program. Shims clear their environment and change to `/`, so only their open files
+    /// identify their cluster.
     fn is_ours(&self) -> bool {
         self.arguments.first().is_some_and(|a| a.contains("stratavore"))
     }
@@ -123,7 +126,7 @@ pub fn family_of(text: &str) -> Vec<Seen> {
     everything.into_iter().filter(|p| family.contains(&p.pid)).collect()
 }
 
-/// The processes of `family` and everything of `everything` that descends from them.
+/// Returns `family` extended by all its descendants in `everything`.
 fn with_descendants(everything: &[Seen], mut family: BTreeSet<i32>) -> BTreeSet<i32> {
     loop {
         let before = family.len();
@@ -149,7 +152,7 @@ pub fn signal(pid: i32, signal: Signal) {
     }
 }
 
-/// SIGKILL for everything that mentions `text` and what descends from it, until nothing of it is left.
+/// Kills all processes that mention `text`, and their descendants.
 pub fn kill_family_of(text: &str) {
     for _ in 0..KILL_ROUNDS {
         let family = family_of(text);
@@ -163,7 +166,7 @@ pub fn kill_family_of(text: &str) {
     }
 }
 
-/// SIGKILL for everything that this process has started and that is still below it, until nothing of it is left.
+/// Kills all descendants of this process.
 pub fn kill_descendants() {
     for _ in 0..KILL_ROUNDS {
         let everything = all();

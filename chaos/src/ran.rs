@@ -1,4 +1,4 @@
-//! One finished command: what it printed, how it ended, and the checks every test makes on that.
+//! Runs a command to completion, and provides assertions on its exit code and output.
 
 use std::fmt;
 use std::io::Read;
@@ -13,7 +13,7 @@ const HUNG_AFTER: Duration = Duration::from_secs(400);
 /// A finished command.
 #[derive(Clone, Debug)]
 pub struct Ran {
-    /// As it was typed.
+    /// The command line, for failure messages.
     pub line: String,
     /// Exit code; `None` when a signal ended it.
     pub code: Option<i32>,
@@ -79,7 +79,8 @@ fn describe(command: &Command) -> String {
     std::iter::once(program.into_owned()).chain(arguments).collect::<Vec<_>>().join(" ")
 }
 
-/// Suggested commands repeat the options by which the harness chooses its cluster.
+/// Removes `--context` and `--cluster` from suggested commands in `text`. The CLI repeats these options, which the
+/// harness passed.
 fn without_choice(text: &str) -> String {
     let mut text = text.to_owned();
     for option in ["stratavore --context ", "stratavore --cluster "] {
@@ -119,8 +120,8 @@ impl Ran {
         self
     }
 
-    /// A refusal as the contract wants it: this exit code, nothing on stdout, the three lines on stderr, and every
-    /// word of `words` (lower case) somewhere in them.
+    /// Checks the standard form of an error: exit code `code`, empty stdout, and the lines `error:`, `cause:` and
+    /// `next:` on stderr. Stderr must also contain all `words`, given in lower case.
     ///
     /// # Panics
     /// When anything of that is missing.
@@ -139,7 +140,7 @@ impl Ran {
         ran.says(words)
     }
 
-    /// stderr must hold every word (given in lower case), in any case.
+    /// Checks that stderr contains all `words`, ignoring case. Give the words in lower case.
     ///
     /// # Panics
     /// When one is missing.

@@ -1,4 +1,5 @@
-//! The REST API as an ordinary HTTP client sees it: the cluster's CA, a host name that must fit, and nothing of our TLS code.
+//! A test client for the REST API. Like any ordinary HTTP client, it verifies the server's certificate and host name,
+//! and it uses none of Stratavore's TLS code. A context file is a user's saved login.
 
 use std::io::{BufRead, BufReader};
 use std::net::TcpStream;
@@ -26,7 +27,7 @@ pub struct Rest {
     client: Client,
 }
 
-/// A whole answer.
+/// A complete HTTP response.
 #[derive(Debug)]
 pub struct Answer {
     pub status: u16,
@@ -48,14 +49,14 @@ impl Answer {
         Self { status, headers, json: response.json().unwrap_or_default() }
     }
 
-    /// The body of a success.
+    /// Checks for a 2xx status and returns the body.
     #[track_caller]
     pub fn ok(self) -> Value {
         assert!((200..300).contains(&self.status), "{self:?}");
         self.json
     }
 
-    /// Asserts a refusal; its message.
+    /// Checks for an error with this status and reason, and returns its message.
     #[track_caller]
     pub fn refused(self, status: u16, reason: &str) -> String {
         assert!(
@@ -98,7 +99,7 @@ impl Rest {
         Self::trusting(&format!("https://{}", farm.nodes[0].endpoint()), &context.ca)
     }
 
-    /// The same with the certificate of a context file, over HTTP/2 or HTTP/1.1.
+    /// A client of the first node's API port that presents the certificate in a context file, over HTTP/2 or HTTP/1.1.
     #[must_use]
     pub fn certified(farm: &LocalFarm, context: &Path, http2: bool) -> Self {
         let context = api::context(context).expect("a context");
@@ -111,7 +112,7 @@ impl Rest {
         )
     }
 
-    /// With one more header.
+    /// Returns a copy of this client that also sends the given header.
     #[must_use]
     pub fn with(&self, name: &'static str, value: &str) -> Self {
         let mut other = self.clone();
@@ -124,7 +125,7 @@ impl Rest {
         self.with("authorization", &format!("Bearer {token}"))
     }
 
-    /// A browser that has opened `link`, which ends in `/#login=SECRET`.
+    /// Logs in like a browser that opens `link`, which ends in `/#login=SECRET`, and returns the authenticated client.
     #[must_use]
     #[track_caller]
     pub fn admitted(&self, link: &str) -> Self {
@@ -144,7 +145,7 @@ impl Rest {
         self.post("login", &json!({"secret": link.split_once("#login=").expect("a link").1}))
     }
 
-    /// A path that does not begin with a slash is one below `/api/v1/`.
+    /// Builds a request. A path without a leading slash is relative to `/api/v1/`.
     pub fn request(&self, method: Method, path: &str) -> RequestBuilder {
         let prefix = if path.starts_with('/') { "" } else { "/api/v1/" };
         self.client.request(method, format!("{}{prefix}{path}", self.base)).headers(self.headers.clone())
@@ -220,7 +221,7 @@ impl Iterator for Events {
     }
 }
 
-/// One node with the section `web` in plain HTTP; returns the farm and an anonymous client of that port.
+/// Starts a cluster that serves the web page over plain HTTP, and returns it with an anonymous client of that port.
 #[must_use]
 #[track_caller]
 pub fn farm_with_web(plan: Plan) -> (LocalFarm, Rest) {
@@ -229,7 +230,7 @@ pub fn farm_with_web(plan: Plan) -> (LocalFarm, Rest) {
     (plan.configured(&format!("web:\n  listen: 127.0.0.1:{port}\n  url: {url}\n")).start(), Rest::plain(&url))
 }
 
-/// A new API token with these options of `token create`: its id and the token.
+/// Creates an API token with these options of `token create`, and returns its id and its secret text.
 #[must_use]
 #[track_caller]
 pub fn api_token(farm: &LocalFarm, options: &str) -> (String, String) {
@@ -238,7 +239,7 @@ pub fn api_token(farm: &LocalFarm, options: &str) -> (String, String) {
     (text(&made, "id"), text(&made, "token"))
 }
 
-/// A new link for a device of the person with this context file.
+/// Creates a link with which the user of `context` can log in another browser.
 #[must_use]
 #[track_caller]
 pub fn device_link(farm: &LocalFarm, context: &Path) -> String {

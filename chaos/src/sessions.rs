@@ -1,5 +1,5 @@
-//! A farm for agent sessions: hosts that share no files, the real agent programs, and a stub of their APIs.
-//! The farm's work directory is the laptop; no host sees it.
+//! A test cluster (a "farm") for agent sessions. Its hosts share no files and run the real agent programs against a stub
+//! of the model APIs. The farm's work directory stands for the user's laptop, and no host can see it.
 
 use std::fs;
 use std::io::Write;
@@ -17,15 +17,15 @@ use crate::processes;
 use crate::ran::run;
 use crate::spawned::Spawned;
 
-/// Made up.
+/// A made-up API key.
 pub const KEY: &str = "sk-ant-made-up-0123456789-for-tests-only";
 /// Claude Code that may run commands.
 pub const CLAUDE: [&str; 4] = ["claude", "--permission-mode", "manual", "--allowedTools=Bash"];
-/// For whatever includes the start of an agent program on a busy machine.
+/// The timeout for any step that includes starting an agent program on a busy machine.
 pub const TIMEOUT: Duration = Duration::from_secs(240);
 const MACHINE: &str = include_str!("../machine.sh");
 
-/// See the module.
+/// A [`LocalFarm`] with isolated hosts and a stub of the model APIs.
 #[derive(Debug)]
 pub struct SessionFarm {
     farm: LocalFarm,
@@ -47,7 +47,7 @@ impl DerefMut for SessionFarm {
 }
 
 impl SessionFarm {
-    /// The stub's address is among the administrator's secrets, so no runner can lack it.
+    /// Starts the cluster. The stub's address is stored as a secret, so every runner gets it in its environment.
     #[must_use]
     pub fn start(plan: Plan, hosts: usize) -> Self {
         let mut farm = Self { farm: plan.agents(0).start(), stub: Stub::start().expect("start the stub") };
@@ -63,7 +63,7 @@ impl SessionFarm {
         farm
     }
 
-    /// What points the programs at the stub.
+    /// Returns the environment variables that point agent programs at the stub.
     #[must_use]
     pub fn login(&self) -> Vec<(String, String)> {
         let keys = ["ANTHROPIC_API_KEY", "OPENAI_API_KEY"].map(|name| (name.to_owned(), KEY.to_owned()));
@@ -83,7 +83,7 @@ impl SessionFarm {
         assert!(child.wait().expect("its end").success(), "secrets set {name}");
     }
 
-    /// All files of a host. It sees them where the farm's directory is.
+    /// Returns the directory with all files of host `at`. The host sees it mounted at the farm's root.
     #[must_use]
     pub fn disk(&self, at: usize) -> PathBuf {
         self.path(&format!("disk-{at}"))
@@ -119,7 +119,7 @@ impl SessionFarm {
         self.await_host(&name, "ready");
     }
 
-    /// All processes of a host end at once, and its files are gone.
+    /// Kills all processes of a host and deletes its files.
     pub fn destroy(&mut self, at: usize) {
         let doomed = processes::family_of(&self.disk(at).to_string_lossy());
         self.kill_agent(at);
@@ -140,7 +140,7 @@ impl SessionFarm {
         .pid
     }
 
-    /// A shell script in the laptop's directory; its output.
+    /// Runs a shell script in the laptop's directory and returns its output.
     #[track_caller]
     pub fn laptop(&self, script: &str) -> String {
         run(self.command(Path::new("sh")).args(["-ec", script])).ok().stdout
@@ -151,13 +151,13 @@ impl SessionFarm {
         self.laptop("git init -qb main; echo first >README; git add .; git commit -qm first");
     }
 
-    /// A shell script in a session's tree; its output.
+    /// Runs a shell script in a session's working directory on its host, and returns its output.
     #[track_caller]
     pub fn beside(&self, session: &str, script: &str) -> String {
         self.cli(&["exec", session, "--", "sh", "-ec", script]).ok().stdout
     }
 
-    /// A chat with Claude Code on the laptop's tree, once it is idle; its name.
+    /// Starts a chat with Claude Code on a copy of the laptop's files, waits until it is idle, and returns its name.
     #[track_caller]
     pub fn chat(&self, flags: &[&str]) -> String {
         let name = text(&self.launch("web", &[&["--from", ".", "--chat"], flags].concat(), &CLAUDE), "name");
@@ -196,7 +196,7 @@ impl SessionFarm {
         })
     }
 
-    /// Stops it, and waits until its host has stored what it can.
+    /// Stops a session and waits until its host has finished saving it.
     #[track_caller]
     pub fn rest(&self, name: &str) {
         self.cli(&["kill", name]).ok();
@@ -209,7 +209,7 @@ impl SessionFarm {
         self.cli_until_ok(&["send", name, &format!("{message}\n")]);
     }
 
-    /// Says something, and waits until that turn is stored with its checkpoint.
+    /// Sends a message and waits until the turn and its checkpoint (snapshot of the files) are stored.
     #[track_caller]
     pub fn turn(&self, name: &str, message: &str) -> Value {
         let before = self.session(name)["turns"].as_u64().unwrap_or(0);
@@ -225,7 +225,8 @@ impl SessionFarm {
         self.await_session(name, &format!("through turn {turn}"), is_over)
     }
 
-    /// A role's messages in the store; `part` is `transcript` or `late`.
+    /// Returns the stored messages of `role`. `part` is `transcript`, or `late` for messages that a disconnected host
+    /// wrote after the session had continued elsewhere.
     #[track_caller]
     pub fn said(&self, name: &str, part: &str, role: &str) -> Vec<String> {
         let shown =
@@ -239,7 +240,7 @@ impl SessionFarm {
             .collect()
     }
 
-    /// The body of the newest request that holds these words, once there is one.
+    /// Waits for a request to the stub that contains `words`, and returns the newest one's body.
     #[track_caller]
     pub fn request_with(&self, words: &str) -> String {
         let find =

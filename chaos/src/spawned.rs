@@ -1,4 +1,4 @@
-//! One directly started program of the product, with its output in a file, controlled by signals.
+//! Runs a background process for a test, with its output in a log file.
 
 use std::fs::{File, OpenOptions};
 use std::path::{Path, PathBuf};
@@ -19,7 +19,8 @@ pub fn no_more() -> MutexGuard<'static, ()> {
     STARTING.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A long-running program. Dropping it leaves it alone: the farm sweeps up by its own tag.
+/// A long-running process. Dropping this does not kill it, because the test cluster finds and kills all its processes
+/// itself.
 #[derive(Debug)]
 pub struct Spawned {
     name: String,
@@ -52,18 +53,18 @@ impl Spawned {
         i32::try_from(self.child.id()).unwrap_or(0)
     }
 
-    /// The end, if it has come.
+    /// Returns the exit status if the process has exited.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().ok().flatten()
     }
 
-    /// SIGKILL, and waits until the kernel has taken it away.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill9(&mut self) {
         self.child.kill().ok();
         self.child.wait().ok();
     }
 
-    /// Any signal.
+    /// Sends a signal.
     pub fn signal(&self, signal: Signal) {
         processes::signal(self.pid(), signal);
     }

@@ -1,4 +1,5 @@
-//! For tests of the model proxy, the bill and budgets on a [`SessionFarm`].
+//! Helpers for tests of token accounting and budgets, and of the proxy that counts model requests on each host. A "light
+//! agent" is `light-agent.sh`, a cheap script that stands in for Claude Code. The stub is the fake model API.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -19,7 +20,7 @@ pub fn sum(lines: &[Value], field: &str) -> u64 {
 }
 
 impl SessionFarm {
-    /// The home directories of the laptop and the hosts.
+    /// Returns the home directories of the user and of all hosts.
     fn homes(&self) -> impl Iterator<Item = PathBuf> {
         (0..self.agents.len())
             .map(|at| self.disk(at).join("home"))
@@ -62,7 +63,7 @@ impl SessionFarm {
         eventually_true("the light agents to start", TIMEOUT, || self.light_logins().len() == wanted);
     }
 
-    /// Waits until so many sessions are in a state, while none fails.
+    /// Waits until exactly `count` sessions are in `state`. Panics if a session fails.
     #[track_caller]
     pub fn await_sessions(&self, count: usize, state: &str) {
         eventually(&format!("{count} sessions to be {state}"), TIMEOUT, || {
@@ -78,13 +79,13 @@ impl SessionFarm {
         eventually_true(&format!("{count} requests"), TIMEOUT, || self.stub.requests().len() >= count);
     }
 
-    /// Tokens, by the stub's own count.
+    /// Returns the number of tokens that the stub has counted.
     #[must_use]
     pub fn served(&self) -> u64 {
         self.stub.requests().iter().map(|request| request.input_tokens + request.output_tokens).sum()
     }
 
-    /// The lines of the bill, once it has exactly the stub's tokens.
+    /// Waits until `stratavore tokens` reports exactly the stub's count, and returns its lines.
     #[track_caller]
     pub fn exact_bill(&self, by: &str) -> Vec<Value> {
         eventually("the bill to equal the stub's count", TIMEOUT / 4, || {
@@ -94,7 +95,7 @@ impl SessionFarm {
         })
     }
 
-    /// The processes of the proxies that serve, or their parents.
+    /// Returns the ids of the proxy processes that serve requests, or of their parents if `serving` is false.
     #[must_use]
     pub fn proxies(&self, serving: bool) -> Vec<i32> {
         let is_one = |process: &Seen| {

@@ -1,14 +1,15 @@
-//! The length of the survival tests: `make test` runs each in its short form, and `make test-long` runs the same bodies in a longer one.
+//! Sets the length of survival tests, which check that a cluster survives injected faults. `make test` runs their short
+//! form of one round, and `make test-long` runs the long form of several rounds.
 
 use std::time::{Duration, Instant};
 
-/// Rounds of every survival: 1, the short form, unless it says otherwise.
+/// The environment variable with the number of rounds. The default of 1 selects the short form.
 pub const ROUNDS_VARIABLE: &str = "STRATAVORE_SURVIVAL_ROUNDS";
 
 /// This many rounds take days; more is a typo.
 const ROUNDS_MAX: u32 = 1_000;
 
-/// How often every survival is gone through.
+/// Returns the number of rounds that each survival test runs.
 ///
 /// # Panics
 /// When [`ROUNDS_VARIABLE`] is no number of rounds.
@@ -41,7 +42,7 @@ pub fn either<T>(short: T, long: T) -> T {
     if is_long() { long } else { short }
 }
 
-/// A survival that begins with a cluster of its own each time.
+/// Calls `survival` once per round, for tests that start a new cluster in each round.
 pub fn each_round(mut survival: impl FnMut()) {
     for round in 1..=rounds() {
         tell(round);
@@ -49,14 +50,14 @@ pub fn each_round(mut survival: impl FnMut()) {
     }
 }
 
-/// Says which round begins, where there are several.
+/// Prints the number of the round, in the long form only.
 pub(crate) fn tell(round: u32) {
     if is_long() {
         eprintln!("round {round} of {}", rounds());
     }
 }
 
-/// Lets a fault that began at `since` last for `length`.
+/// Sleeps until `length` has passed since `since`.
 pub fn lasts(since: Instant, length: Duration) {
     std::thread::sleep(length.saturating_sub(since.elapsed()));
 }

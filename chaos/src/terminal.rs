@@ -75,7 +75,7 @@ impl Grid {
             .collect()
     }
 
-    /// The first difference in words, `None` when every cell and the cursor agree.
+    /// Describes the first difference, or returns `None` if all cells and the cursor are equal.
     #[must_use]
     pub fn difference(&self, other: &Self) -> Option<String> {
         if self.rows.len() != other.rows.len() {
@@ -142,7 +142,7 @@ pub fn size(rows: u16, cols: u16) -> (NonZeroU16, NonZeroU16) {
     (NonZeroU16::new(rows).unwrap_or(NonZeroU16::MIN), NonZeroU16::new(cols).unwrap_or(NonZeroU16::MIN))
 }
 
-/// Everything that arrived, and the screen it makes.
+/// All output of the program, both raw and parsed into a screen.
 struct Arrived {
     parser: vt100::Parser,
     raw: Vec<u8>,
@@ -165,8 +165,8 @@ impl fmt::Debug for Terminal {
 }
 
 impl Terminal {
-    /// Starts `command` on a new terminal of that size, as the leader of a session that the terminal controls.
-    /// `probe` is the program that arranges this.
+    /// Starts `command` with a new PTY as its controlling terminal. `probe` is the path of `stratavore-probe`, which
+    /// sets that up.
     ///
     /// # Panics
     /// When the host gives no PTY or the program cannot be started.
@@ -194,7 +194,7 @@ impl Terminal {
         self.arrived.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Types.
+    /// Sends `bytes` as keyboard input.
     ///
     /// # Panics
     /// When the terminal is gone.
@@ -219,7 +219,7 @@ impl Terminal {
         Grid::of(self.arrived().parser.screen())
     }
 
-    /// Answers a question about the screen's modes.
+    /// Calls `ask` with the current screen, for example to inspect its modes.
     pub fn with_screen<T>(&self, ask: impl FnOnce(&vt100::Screen) -> T) -> T {
         ask(self.arrived().parser.screen())
     }
@@ -230,7 +230,7 @@ impl Terminal {
         self.arrived().raw.clone()
     }
 
-    /// Every line that has scrolled by, and the screen. A notice that came and went is not in it.
+    /// Returns all lines that have scrolled off, followed by the screen. Text that was overwritten is not included.
     #[must_use]
     pub fn transcript(&self) -> Vec<u8> {
         let (rows, cols) = self.with_screen(vt100::Screen::size);
@@ -308,7 +308,7 @@ impl Terminal {
         });
     }
 
-    /// Stops or resumes taking what the program writes: a viewer that reads nothing.
+    /// Pauses or resumes reading the program's output, to simulate a stalled terminal.
     pub fn read_on(&self, reading: bool) {
         self.reading.store(reading, Ordering::Release);
     }
@@ -326,7 +326,7 @@ impl Terminal {
         i32::try_from(self.child.id()).unwrap_or(0)
     }
 
-    /// Any signal to the program.
+    /// Sends a signal to the program.
     pub fn signal(&self, signal: Signal) {
         processes::signal(self.pid(), signal);
     }
@@ -359,7 +359,7 @@ impl Drop for Terminal {
     }
 }
 
-/// A new terminal of that size: master, and the side that a program gets.
+/// Opens a PTY of the given size and returns its master and slave sides.
 ///
 /// # Panics
 /// When the host gives no PTY.

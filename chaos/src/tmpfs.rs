@@ -1,4 +1,4 @@
-//! A file system of a few MiB that can be filled up.
+//! Mounts a small tmpfs that tests can fill to simulate a full disk.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -37,7 +37,7 @@ impl Tmpfs {
         }
     }
 
-    /// Makes room again.
+    /// Frees the space that [`Self::fill`] used.
     pub fn free(&self) {
         fs::remove_file(self.filler()).ok();
     }

@@ -1,4 +1,5 @@
-//! The held-out reference for drawing: the same program, natively, in tmux.
+//! Runs a program in tmux, so that tests can compare Stratavore's rendering of that program with an independent
+//! terminal.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -45,7 +46,7 @@ impl Tmux {
         out.expect("ask tmux").stdout
     }
 
-    /// Types.
+    /// Sends `bytes` as keyboard input.
     pub fn type_bytes(&self, bytes: &[u8]) {
         let codes: Vec<String> = bytes.iter().map(|b| format!("{b:02x}")).collect();
         let mut arguments = vec!["send-keys", "-H"];
@@ -53,7 +54,7 @@ impl Tmux {
         self.ask(&arguments);
     }
 
-    /// Pastes a file, in brackets if the program has asked for them.
+    /// Pastes a file, using bracketed paste if the program has enabled it.
     pub fn paste(&self, file: &std::path::Path) {
         self.ask(&["load-buffer", &file.to_string_lossy(), ";", "paste-buffer", "-p"]);
     }
@@ -80,7 +81,7 @@ impl Tmux {
         self.ask(&["display-message", "-p", "#{alternate_on}"]).starts_with(b"1")
     }
 
-    /// Scrollback and screen with all attributes, and then where the cursor is.
+    /// Returns the scrollback and screen with all attributes, followed by the cursor position.
     #[must_use]
     pub fn everything(&self) -> String {
         let asked =

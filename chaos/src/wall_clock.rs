@@ -1,4 +1,4 @@
-//! A wall clock that is wrong by minutes or years, for chosen processes.
+//! Shifts the wall clock of chosen processes with an `LD_PRELOAD` library, for tests of clock errors.
 
 use std::ffi::OsString;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Misbehaving peers that work one level below the protocols.
+//! Sends raw bytes to a test node's TCP, TLS or QUIC port, and reports whether the node closes the connection.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -10,13 +10,13 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-/// A server that has not disconnected a peer after this long is considered to keep it.
+/// If the server has not closed the connection after this long, the outcome is [`Fate::Kept`].
 const TIMEOUT: Duration = Duration::from_secs(45);
 
-/// What a server did with a hostile peer.
+/// How the server treated the connection.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// It closed the connection, after these bytes.
+    /// It closed the connection after sending these bytes.
     Closed(Vec<u8>),
     /// It keeps the connection open.
     Kept,
@@ -25,7 +25,7 @@ pub enum Fate {
 }
 
 impl Fate {
-    /// Whether the server got rid of the peer.
+    /// Whether the server closed or refused the connection.
     #[must_use]
     pub fn is_over(&self) -> bool {
         *self != Self::Kept
@@ -67,7 +67,8 @@ async fn say(mut stream: impl AsyncRead + AsyncWrite + Unpin, bytes: &[u8]) -> F
     }
 }
 
-/// Opens one QUIC stream as `who`, sends bytes on it and ends it there; what becomes of the connection.
+/// Opens a QUIC stream with the credentials `who`, sends `bytes`, finishes the stream, and reports how the server
+/// reacts.
 ///
 /// # Errors
 /// No socket, or no usable TLS configuration.

@@ -11,7 +11,8 @@ use cargo_metadata::{Metadata, MetadataCommand, Node, PackageId};
 
 const PREFIX: &str = "stratavore-";
 
-/// Who may know whom, exactly, in its tests too. Nothing knows the last two, which check the others.
+/// The exact workspace dependencies of each crate, including those of its tests. No crate depends on the last two, which
+/// test the others.
 const EDGES: [(&str, &[&str]); 20] = [
     ("model", &[]),
     ("proto", &[]),
@@ -50,7 +51,7 @@ const EDGES: [(&str, &[&str]); 20] = [
     ),
 ];
 
-/// Long enough for any one thing, short enough to be read at once.
+/// The longest allowed source file, in lines.
 const LINES_MAX: usize = 500;
 
 static METADATA: LazyLock<Metadata> = LazyLock::new(|| {
@@ -286,7 +287,7 @@ fn one_file_names_bincode() {
     assert_eq!(files_with("bincode"), BTreeSet::from(["raft/src/codec.rs".to_owned()]));
 }
 
-/// `chaos` talks to the servers too, as the one who checks.
+/// `chaos` is exempt, since its tests inspect the servers directly.
 #[test]
 fn one_folder_names_the_servers_of_history() {
     for driver in ["sqlx", "lapin"] {

@@ -1,4 +1,5 @@
-//! `docs/protocol.md` has the text of every rule that is cited anywhere, and names files and tests that exist.
+//! Checks that `docs/protocol.md` defines every rule that is cited anywhere, and that the files and tests it names
+//! exist.
 
 #![allow(clippy::unwrap_used, reason = "the lint's exemption for tests misses their builders")]
 

@@ -1,6 +1,7 @@
-//! Benchmarks batched durable commands: agents' reports. Each observation is its own command (a new revision and state of a runner, with
-//! 256 bytes of reason, a row and an event); a frame carries 64 of them on the agent's open QUIC stream, and gateways put many frames
-//! into one log entry. Compared with puts from 512 clients to etcd, which has no such path.
+//! Benchmarks batched writes, using the reports that agents send about their runners. Each observation (one runner's new
+//! state, with a reason of 256 bytes) is a separate command that updates a row and creates an event. One frame on the
+//! agent's QUIC stream carries 64 observations, and the receiving node packs many frames into one Raft entry. etcd has
+//! no batched path, so the comparison uses puts from 512 clients.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,16 +21,16 @@ use crate::swarm::join;
 use crate::swarm::link::{Host, Link, running};
 use crate::swarm::socket;
 
-/// Agents, each with one frame on its way.
+/// The number of agents. Each has one frame in flight at a time.
 const AGENTS: usize = 48;
-/// Runners of an agent, hence observations of a frame.
+/// Runners per agent, which is also the number of observations per frame.
 const RUNNERS: u32 = 64;
 const REASON_BYTES: usize = 256;
 const PEER_CLIENTS: usize = 512;
-/// As agents do.
+/// How often an agent renews its lease, as in real agents.
 const RENEW_EVERY: Duration = Duration::from_secs(2);
 
-/// Observations a second, beside etcd's puts.
+/// Measures observations per second, compared with etcd's puts per second.
 #[must_use]
 pub fn reports(effort: Effort) -> Vec<Figure> {
     let runtime = runtime();
@@ -42,7 +43,7 @@ pub fn reports(effort: Effort) -> Vec<Figure> {
     for _ in 0..REPETITIONS {
         mine.run(&runtime, &farm.node_pids(), reporters.clone(), span);
         if let Some(peer) = &peer {
-            // Shorter than a lease, so that the agents keep theirs.
+            // The etcd run is shorter than a lease, so the waiting agents do not lose their leases.
             let writers = etcd_writers(peer, &runtime, peer.leader(&runtime), PEER_CLIENTS);
             theirs.run(&runtime, &peer.pids(), writers, span);
         }
@@ -50,7 +51,7 @@ pub fn reports(effort: Effort) -> Vec<Figure> {
     compared("batched", &mine, &theirs, Aims { rate: ">= 8x", p50: "", p99: "" })
 }
 
-/// Agents at all nodes, each with its runners started.
+/// Connects agents to all nodes and starts their runners.
 async fn reporters(farm: &LocalFarm) -> anyhow::Result<Vec<Shared>> {
     let context = farm.admin_context();
     let servers: Vec<String> = farm.nodes.iter().map(Node::join_server).collect();
@@ -83,7 +84,7 @@ struct Reporter {
 }
 
 impl Reporter {
-    /// Takes the start orders of all its runners and says that they run.
+    /// Waits for the start orders of all this agent's runners, then reports them as running.
     async fn start(mut link: Link) -> anyhow::Result<Self> {
         let mut runners: Vec<v1::DesiredRunner> = Vec::new();
         let mut desired = link.first.take();
@@ -102,7 +103,7 @@ impl Reporter {
         Ok(reporter)
     }
 
-    /// One frame about all runners, until all of it is committed.
+    /// Sends one frame with an observation of every runner, and waits until all are committed.
     async fn report(&mut self) -> anyhow::Result<()> {
         if self.renewed.elapsed() > RENEW_EVERY {
             self.link.renew().await?;
@@ -133,7 +134,7 @@ impl Reporter {
     }
 }
 
-/// Shared with its owner, because it outlives one load.
+/// A reporter is shared because several load runs reuse it.
 type Shared = Arc<Mutex<Reporter>>;
 
 impl Operation for Shared {

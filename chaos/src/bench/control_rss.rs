@@ -10,7 +10,7 @@ use crate::processes::memory_kib;
 /// Writes of a short run.
 const WRITES: u64 = 100_000;
 const CLIENTS: usize = 512;
-/// A hundredth of the rate that is expected.
+/// The time limit, which allows for a hundredth of the expected rate.
 const BOUND: Duration = Duration::from_secs(600);
 
 /// Resident memory of the largest node.

@@ -29,7 +29,8 @@ fn median(mut work: impl FnMut()) -> f64 {
     samples.p50()
 }
 
-/// Checks after every write, whereas `Terminal::shows` would pause between checks.
+/// Waits until the screen shows `text`. It checks whenever bytes arrive, whereas `Terminal::shows` sleeps between
+/// checks.
 fn await_text(terminal: &Terminal, text: &str) {
     let began = Instant::now();
     loop {
@@ -55,7 +56,7 @@ async fn fill(farm: &LocalFarm) -> anyhow::Result<Swarm> {
     Ok(swarm)
 }
 
-/// Medians, from the start of the program or from the key to the text on an 80 by 24 terminal.
+/// Measures the median time from a program start or key press until the expected text appears on an 80 by 24 terminal.
 #[must_use]
 pub fn ten_thousand() -> Vec<Figure> {
     let (farm, runtime) = (Plan::default().agents(0).start(), runtime());

@@ -1,4 +1,4 @@
-//! Durable writes, one request each: three nodes, fsync on, mTLS, beside etcd in the same run.
+//! Benchmarks durable, unbatched writes to three nodes with fsync and mTLS, compared with etcd in the same run.
 
 use crate::bench::sides::{Aims, Ours, REPETITIONS, Runs, compared, etcd, etcd_writers, runtime};
 use crate::bench::{Effort, Figure};
@@ -20,7 +20,7 @@ pub fn writes(effort: Effort) -> Vec<Figure> {
     let mut figures = Vec::new();
     for (clients, aims) in CLIENTS {
         let (mut mine, mut theirs) = (Runs::default(), Runs::default());
-        // In turns, so that what disturbs the machine disturbs both.
+        // The two systems take turns, so that noise on the machine affects both.
         for _ in 0..REPETITIONS {
             let writers = ours.writers(&runtime, ours.farm.leader(), clients);
             mine.run(&runtime, &ours.servers(), writers, span);

@@ -22,24 +22,24 @@ use crate::etcd::wire::EtcdClient;
 use crate::farm::{LocalFarm, Plan};
 
 const KILLS: u64 = 15;
-/// Between two probes of a node that is left.
+/// The interval between trial writes (probes) to each surviving node.
 const PROBE_EVERY: Duration = Duration::from_millis(10);
-/// Load before the kill, at every node.
+/// How long all nodes receive writes before the kill.
 const LOADED: Duration = Duration::from_millis(500);
 const LOAD_PAUSE: Duration = Duration::from_millis(20);
-/// A probe that was not answered for so long is no more waited for.
+/// The timeout of a probe.
 const PROBE_BOUND: Duration = Duration::from_secs(30);
 const KEY_PREFIX: &str = "ack-";
 
-/// One side.
+/// A system under test: Stratavore or etcd.
 trait Cluster {
     type Writer: Write;
     fn leader(&mut self, runtime: &Runtime) -> usize;
     fn writers(&self, runtime: &Runtime) -> Vec<Self::Writer>;
     fn kill(&mut self, at: usize);
-    /// Until it takes part again.
+    /// Restarts a node and waits until it has rejoined the cluster.
     fn restart(&mut self, at: usize, runtime: &Runtime);
-    /// Every key that is there, read linearizably.
+    /// Reads all stored keys linearizably.
     fn keys(&self, runtime: &Runtime) -> Vec<String>;
 }
 
@@ -66,7 +66,7 @@ impl Acknowledged {
     }
 }
 
-/// Fifteen kills of each side.
+/// Kills the leader of each system repeatedly, fifteen times in a short run.
 #[must_use]
 pub fn kills(effort: Effort) -> Vec<Figure> {
     let runtime = runtime();
@@ -103,7 +103,8 @@ pub fn kills(effort: Effort) -> Vec<Figure> {
     figures
 }
 
-/// Load, kill, and the time until the first write is acknowledged; the node is back when this returns.
+/// Kills the leader under load and returns the time until the next acknowledged write. Restarts the node before
+/// returning.
 fn kill<C: Cluster>(cluster: &mut C, runtime: &Runtime, acknowledged: &Acknowledged) -> Duration {
     let leader = cluster.leader(runtime);
     let writers = cluster.writers(runtime);
@@ -119,7 +120,8 @@ fn kill<C: Cluster>(cluster: &mut C, runtime: &Runtime, acknowledged: &Acknowled
         load.spawn_on(writing, runtime.handle());
     }
     std::thread::sleep(LOADED);
-    // Begun before the kill, so that no write of the old leader's time is taken for one of the new one's.
+    // The writers are aborted after the kill. Only probes sent later count, so no write to the old leader ends the
+    // measurement.
     cluster.kill(leader);
     let began = Instant::now();
     load.abort_all();
@@ -129,7 +131,7 @@ fn kill<C: Cluster>(cluster: &mut C, runtime: &Runtime, acknowledged: &Acknowled
     took
 }
 
-/// Probes every node that is left each 10 ms; from the kill to the first acknowledgement.
+/// Probes every surviving node, and returns the time from `began` to the first acknowledgement.
 async fn first_accepted<W: Write>(writers: Vec<W>, acknowledged: &Acknowledged, began: Instant) -> Duration {
     let mut probes = JoinSet::new();
     let mut ticks = tokio::time::interval(PROBE_EVERY);

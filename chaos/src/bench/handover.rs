@@ -1,4 +1,4 @@
-//! The gap in acknowledged writes, over all clients, when leadership is handed over as planned.
+//! Measures the longest time in which no client has a write acknowledged during a planned leadership transfer.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -18,12 +18,12 @@ use crate::etcd::wire::EtcdClient;
 use crate::load::Operation;
 
 const HANDOVERS: u64 = 9;
-/// Writing clients of every node.
+/// The number of writing clients per node.
 const CLIENTS: usize = 4;
-/// Duration of the load before and after.
+/// How long the load runs before and after the transfer.
 const AROUND: Duration = Duration::from_millis(500);
 
-/// Planned changes of leader on either side.
+/// Transfers leadership repeatedly in Stratavore and in etcd.
 #[must_use]
 pub fn planned(effort: Effort) -> Vec<Figure> {
     let runtime = runtime();
@@ -81,7 +81,7 @@ async fn gap<O: Operation>(writers: Vec<O>, hand_over: impl Future<Output = anyh
             loop {
                 match writer.once().await {
                     Ok(_) => acknowledged.lock().unwrap_or_else(PoisonError::into_inner).push(Instant::now()),
-                    // Refused on the way: asked again, as a client does.
+                    // The write was refused during the transfer. Retry, as a real client does.
                     Err(_) => sleep(Duration::from_millis(1)).await,
                 }
             }

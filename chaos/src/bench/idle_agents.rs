@@ -17,14 +17,14 @@ use crate::farm::{LocalFarm, Node, Plan};
 use crate::processes::{cpu_time, memory_kib};
 use crate::swarm::{Behaviour, Counters, Swarm, Wish, join};
 
-/// As many as a cluster takes.
+/// The most hosts that a cluster accepts.
 const AGENTS: usize = 20_000;
 const SLOTS: u32 = 10;
-/// Until the costs of joining, or of a change, are over.
+/// A wait for the extra work caused by joining or by a change of settings to finish.
 const SETTLE: Duration = Duration::from_secs(5);
-/// Until each agent has had its first periodic set.
+/// A wait for each agent's first periodic resynchronisation of its runners.
 const FIRST_RESYNC: Duration = Duration::from_secs(32);
-/// After a change of leader: longer than a lease, so that a host that did not renew would be unreachable.
+/// The wait after a leader change. It exceeds a lease, so a host that failed to renew would show as unreachable.
 const AFTER: Duration = Duration::from_secs(17);
 const LAUNCHES: u64 = 100;
 const BOUND: Duration = Duration::from_secs(120);
@@ -50,7 +50,7 @@ pub(super) fn nodes_cpu(farm: &LocalFarm) -> Duration {
     farm.node_pids().into_iter().map(cpu_time).sum()
 }
 
-/// Percent of one core that the leader takes, and all nodes together.
+/// Measures the CPU use of the leader and of all nodes together, in percent of one core.
 async fn cpu_percent(farm: &LocalFarm, span: Duration) -> anyhow::Result<[f64; 2]> {
     let leader = farm.leader();
     let pid = farm.node_pids()[leader];
@@ -114,7 +114,7 @@ async fn change_leader(channel: &Channel, swarm: &Swarm) -> anyhow::Result<[Figu
     ])
 }
 
-/// From a launch until its order has reached an idle host.
+/// Measures the time from a launch until an idle host receives the start order.
 async fn first_orders(channel: &Channel, swarm: &Swarm) -> anyhow::Result<Figure> {
     launch::project(channel, "/tmp").await?;
     let (mut client, mut samples) = (RunnerServiceClient::new(channel.clone()), Samples::default());

@@ -1,4 +1,5 @@
-//! Measures the latency of a question and of its answer, with the real Claude Code in its terminal and three nodes.
+//! Measures how fast an agent program's permission question reaches a client, and how fast the answer takes effect. It
+//! uses the real Claude Code in a terminal, and three nodes.
 
 use std::time::{Duration, SystemTime};
 
@@ -14,8 +15,8 @@ use crate::sessions::{SessionFarm, TIMEOUT};
 
 const QUESTIONS: usize = 30;
 
-/// From the model's answer that calls a tool until a watcher has the question; and from the call that answers it until the
-/// command runs. Both include the program's own time.
+/// Measures the time from the model's tool call until a watching client has the question, and from the answering RPC
+/// until the command runs. Both include Claude Code's own processing time.
 #[must_use]
 pub fn answers() -> Vec<Figure> {
     let farm = SessionFarm::start(Plan::default().nodes(3), 1);

@@ -1,4 +1,5 @@
-//! How long until a launched command runs, and how many a second.
+//! Benchmarks launch latency and throughput. The launched command is the probe, a small test program that writes a
+//! timestamp as soon as it starts.
 
 use std::path::Path;
 use std::process::Command;
@@ -21,7 +22,7 @@ use crate::ran::run;
 
 /// Single launches per figure: enough for a p99 that one hiccup does not decide.
 const LAUNCHES: usize = 200;
-/// Launches of the sustained figure: some seconds of work at the aim.
+/// Launches in the throughput benchmark: a few seconds of work at the target rate.
 const SUSTAINED: u32 = 4000;
 /// Runners per request of the sustained figure, as a batch client would send them.
 const BATCH: u32 = 50;
@@ -29,14 +30,14 @@ const BATCH: u32 = 50;
 const IN_FLIGHT: u32 = 8;
 /// Retries, under the same id, of a request that a slow machine has not committed in time.
 const RETRIES: u32 = 5;
-/// More than are ever live or waiting here.
+/// A project quota that no benchmark reaches.
 pub(super) const MAX_RUNNERS: &str = "100000";
 
 fn farm() -> LocalFarm {
     farm_with(&[])
 }
 
-/// One node and one agent, configured so, with the project of the launches.
+/// Starts one node and one agent with `sections` added to the configuration, and creates the project `bench`.
 pub(super) fn farm_with(sections: &[String]) -> LocalFarm {
     let farm = sections.iter().fold(Plan::default(), |plan, section| plan.configured(section)).start();
     let work = farm.work().to_string_lossy().into_owned();
@@ -69,7 +70,7 @@ fn measured_from(first: usize, directory: &Path, launch: impl Fn(&Path)) -> Samp
     samples
 }
 
-/// From before the command line's exec to the child's first instruction, beside the same in tmux.
+/// Measures the time from starting the CLI to the child's first instruction, compared with `tmux new-session`.
 #[must_use]
 pub fn through_the_cli() -> Vec<Figure> {
     let farm = farm();
@@ -112,7 +113,7 @@ pub(super) fn request(count: u32, command: Vec<String>) -> v1::LaunchRunnersRequ
     }
 }
 
-/// The same through the API on an open connection; each turn has its own stamps.
+/// Measures launch latency through the API on an open connection. Each `turn` uses different timestamp files.
 pub(super) fn through(farm: &LocalFarm, turn: usize) -> Samples {
     let runtime = api::runtime();
     let channel = runtime.block_on(api::connect(&farm.admin_context())).expect("connect to the API");
@@ -125,7 +126,7 @@ pub(super) fn through(farm: &LocalFarm, turn: usize) -> Samples {
     })
 }
 
-/// See [`through`].
+/// Measures launch latency through the API, and the start-up time of shims.
 #[must_use]
 pub fn through_the_api() -> Vec<Figure> {
     let farm = farm();
@@ -139,7 +140,8 @@ pub fn through_the_api() -> Vec<Figure> {
     .collect()
 }
 
-/// From the agent's order for a shim to its command's exec and its socket's first answer, as the agent's log says it.
+/// Reads from the agent's log how long each shim (the process that owns a runner's terminal) took to start its command
+/// and answer on its socket.
 fn shims_ready(logs: &Path) -> Vec<Figure> {
     const FIELD: &str = "ready_us";
     let mut samples = Samples::default();
@@ -203,7 +205,7 @@ pub(super) async fn submit(channel: &Channel, total: u32, batch: u32) {
     workers.join_all().await;
 }
 
-/// The project that [`submit`] launches in.
+/// Creates the project that [`submit`] launches in.
 ///
 /// # Errors
 /// It is refused.
@@ -219,7 +221,7 @@ pub(super) async fn project(channel: &Channel, path: &str) -> Result<(), tonic::
 }
 
 async fn await_ended(channel: &Channel, total: u32) {
-    /// Ten times what the aim allows for this many.
+    /// The time limit, which is over ten times as long as the target rate needs.
     const BOUND: Duration = Duration::from_secs(120);
     let mut client = ClusterServiceClient::new(channel.clone());
     let deadline = Instant::now() + BOUND;
@@ -234,7 +236,7 @@ async fn await_ended(channel: &Channel, total: u32) {
     }
 }
 
-/// What this machine can do at all: plain spawns of /bin/true, one after the other.
+/// Measures a baseline for this machine: plain sequential spawns of /bin/true.
 fn bare_spawns() -> Option<Figure> {
     const SPAWNS: u32 = 1000;
     let started = Instant::now();

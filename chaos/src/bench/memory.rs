@@ -1,4 +1,5 @@
-//! Memory of idle programs and of idle runners, as the kernel counts it.
+//! Measures the memory of an idle node, an idle agent and idle runners. Each runner has a shim, the small process that
+//! owns its terminal.
 
 use std::time::Duration;
 
@@ -26,7 +27,7 @@ fn programs(farm: &LocalFarm) -> (f64, f64) {
 #[must_use]
 pub fn idle() -> Vec<Figure> {
     let farm = LocalFarm::start();
-    // Past the first renewals and the first load report, so that every part has run once.
+    // Wait for the first lease renewals and load report, so that every component has run once.
     std::thread::sleep(Duration::from_secs(12));
     let (node, agent) = programs(&farm);
     vec![
@@ -52,7 +53,7 @@ pub fn per_runner() -> Vec<Figure> {
         let running = listed.iter().filter(|r| r["state"] == "running").count();
         if running == RUNNERS as usize { Ok(()) } else { Err(running) }
     });
-    // Idle means past the half second in which shims keep what their start needed.
+    // Shims release their start-up memory after half a second, so wait for that.
     std::thread::sleep(Duration::from_secs(3));
     let shims = farm.shims();
     let sizes: Vec<(u64, u64)> = shims.iter().map(|p| memory_kib(p.pid)).collect();

@@ -36,12 +36,12 @@ pub struct Figure {
     pub value: f64,
     /// Unit: ms, 1/s, ratio, MiB, KiB, MB/s.
     pub unit: &'static str,
-    /// What it should be, in words; empty for peers and references.
+    /// The target in words. It is empty for figures that only serve as a comparison.
     pub aim: &'static str,
 }
 
 impl Figure {
-    /// A figure with its aim.
+    /// Creates a figure.
     #[must_use]
     pub fn new(
         name: impl Into<Cow<'static, str>>,
@@ -56,14 +56,14 @@ impl Figure {
 /// How long to measure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effort {
-    /// Seconds each: for every day.
+    /// A few seconds per measurement, for everyday use.
     Short,
     /// Several times as long: for figures that are to be published.
     Long,
 }
 
 impl Effort {
-    /// Seconds of one measurement that takes `short` seconds in a short run.
+    /// Scales the duration or count `short` of a short run to this effort.
     #[must_use]
     pub const fn seconds(self, short: u64) -> u64 {
         match self {

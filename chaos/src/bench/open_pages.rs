@@ -1,4 +1,4 @@
-//! What a thousand open web pages cost their node.
+//! Measures the CPU and memory that a node needs to serve a thousand open web pages.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,7 +25,7 @@ struct Counts {
     answers: AtomicU64,
 }
 
-/// An open page is one call of `GetOverview` that waits for news, again and again, on a connection of its own.
+/// Simulates an open page, which long-polls `GetOverview` on its own connection.
 async fn page(client: reqwest::Client, browser: rest::Rest, counts: Arc<Counts>) -> reqwest::Result<()> {
     let mut cursor = json!("");
     loop {

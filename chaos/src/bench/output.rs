@@ -1,4 +1,5 @@
-//! Keystroke echo, and how fast one runner's output reaches a viewer, each beside a bare terminal in the same run.
+//! Benchmarks keystroke echo and the throughput of a runner's output to an attached client, each compared with a plain
+//! PTY.
 
 use std::fs::File;
 use std::io::Read;
@@ -13,9 +14,9 @@ use crate::terminal::{self, Terminal};
 
 /// Keystrokes per figure.
 const KEYS: usize = 2000;
-/// Output of the flood: some seconds at terminal speed.
+/// The amount of output in the throughput benchmark, which takes a PTY a few seconds.
 const FLOOD_BYTES: u64 = 256 * 1024 * 1024;
-/// Reads of the viewer.
+/// The size of the client's read buffer.
 const READ_BYTES: usize = 64 * 1024;
 
 pub(super) fn echo_samples(terminal: &Terminal) -> Samples {
@@ -32,7 +33,7 @@ pub(super) fn echo_samples(terminal: &Terminal) -> Samples {
     samples
 }
 
-/// From a key on the client's terminal to the child and back on that terminal.
+/// Measures the round trip of a key from the client's terminal to the child and back.
 #[must_use]
 pub fn echo() -> Vec<Figure> {
     let farm = LocalFarm::start();
@@ -55,7 +56,7 @@ pub fn echo() -> Vec<Figure> {
     ]
 }
 
-/// Reads until `bytes` have come or the stream ends; bytes and time since the first.
+/// Reads until `bytes` have arrived or the stream ends. Returns the count, and the time since the first byte.
 fn drain(mut input: impl Read, bytes: u64) -> (u64, Duration) {
     let mut buffer = vec![0; READ_BYTES];
     let (mut taken, mut started) = (0, None);
@@ -89,7 +90,7 @@ fn bare(farm: &LocalFarm, go: &std::path::Path) -> (u64, Duration) {
     measured
 }
 
-/// Reads up to the word that says the flood is ready.
+/// Reads until the test program prints `waiting`, which means that it is ready to write.
 fn await_word(input: &mut impl Read) {
     let mut seen = Vec::new();
     let mut byte = [0];

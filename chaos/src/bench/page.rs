@@ -1,4 +1,5 @@
-//! The web page in Chromium, through `stratavore ui`. `node/ui/test/bench.mjs` measures.
+//! Benchmarks the web page in Chromium, served by `stratavore ui`. The script `node/ui/test/bench.mjs` takes the
+//! measurements.
 
 use serde_json::Value;
 
@@ -6,7 +7,7 @@ use crate::bench::{Figure, launch, output};
 use crate::farm::Plan;
 use crate::sessions::SessionFarm;
 
-/// Loading, typing and being asked; then a list of 10,000 runners.
+/// Measures page load, key echo, the display of an agent's question, and a list of 10,000 runners.
 #[must_use]
 pub fn in_a_browser() -> Vec<Figure> {
     let farm = SessionFarm::start(Plan::default(), 1);
@@ -18,7 +19,7 @@ pub fn in_a_browser() -> Vec<Figure> {
         client.shows("ready");
         output::echo_samples(&client).p50()
     };
-    // The page must find the keyboard free, and the word on the screen.
+    // The page needs the detached client's control of the keyboard to be released, and waits for `ready` on the screen.
     farm.cli_until_ok(&["send", &runner, "ready"]);
     let printed = crate::page::drive(&farm, &farm.endpoints(), "bench", &[&runner, &chat]);
     let figures: Value =

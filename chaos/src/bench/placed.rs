@@ -1,5 +1,6 @@
-//! How many runners a second are placed and committed through three nodes, with simulated agents that start nothing. The time
-//! ends when the last start order has reached its agent: each node orders only what it has applied, and has a third of them.
+//! Measures how many runners per second three nodes assign to hosts and commit, with simulated agents that start no
+//! processes. The clock stops when the last start order reaches its agent. Each node serves a third of the agents and
+//! sends only orders that it has applied, so all nodes have then applied their share.
 
 use std::time::{Duration, Instant};
 
@@ -15,22 +16,23 @@ use crate::farm::{LocalFarm, Node, Plan};
 use crate::swarm::{Behaviour, Counters, Swarm, Wish, join};
 
 const HOSTS: usize = 100;
-/// Room for all runners.
+/// Slots per host, enough for all runners.
 const SLOTS: u32 = 1000;
-/// Runners of a short run: some seconds of work at the aim. A long one has as many as a project's quota allows.
+/// Runners in a short run: a few seconds of work at the target rate. A long run uses the largest project quota.
 const RUNNERS: u64 = 50_000;
 const RUNNERS_MAX: u32 = 100_000;
 /// Runners of one request.
 const BATCH: u32 = 100;
-/// A hundredth of the rate that is expected.
+/// The time limit, which allows for a hundredth of the expected rate.
 const BOUND: Duration = Duration::from_secs(500);
 
 /// Which work is timed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Timed {
-    /// The runners wait for cordoned hosts. Times their placement, and the reports that they run.
+    /// The runners are queued while all hosts are cordoned (closed to new runners). Only placement and the reports that
+    /// they run are timed.
     Placement,
-    /// Their launch, too, and the reports that they have ended.
+    /// The launch, the placement and the report of the exit are all timed.
     WholeLife,
 }
 
@@ -52,7 +54,7 @@ pub fn runners(effort: Effort) -> Vec<Figure> {
     ]
 }
 
-/// How long it took, and the processor time of all nodes.
+/// Returns the elapsed time and the CPU time of all nodes.
 async fn measure(farm: &LocalFarm, total: u32, timed: Timed) -> anyhow::Result<(Duration, Duration)> {
     let context = farm.admin_context();
     let servers: Vec<String> = farm.nodes.iter().map(Node::join_server).collect();

@@ -1,4 +1,5 @@
-//! What the model proxy adds to a request, to a chunk and to a host's memory. One thread plays program and provider.
+//! Measures the latency and memory overhead of the proxy through which agent programs reach their model provider. One
+//! thread acts as both the agent program and the provider.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -45,7 +46,7 @@ fn request<'a>(url: &'a str, key: &str, version: &str) -> (&'a str, String) {
     (address, request)
 }
 
-/// Both ends of each stream, and the median time to the first chunk. Requests are as large as Claude Code's first.
+/// Opens streaming requests. Returns both ends of each connection, and the median time to the first chunk.
 fn open(url: &str, key: &str, provider: &TcpListener) -> (Vec<[TcpStream; 2]>, f64) {
     let (address, request) = request(url, key, "1.0");
     let answer = [b"HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\n\r\n", CHUNK].concat();
@@ -104,7 +105,7 @@ fn chunks(streams: &[[TcpStream; 2]]) -> f64 {
     samples.p50()
 }
 
-/// What the disk alone takes for the sync that precedes each request.
+/// Measures a plain disk sync like the one that the proxy makes before each request.
 fn sync(path: &Path) -> f64 {
     let (file, mut samples) = (File::create(path).expect("make a file"), Samples::default());
     file.write_all_at(&[0; 32_768], 0).and_then(|()| file.sync_all()).expect("lay it out");
@@ -116,7 +117,7 @@ fn sync(path: &Path) -> f64 {
     samples.p50()
 }
 
-/// Through the proxy, less the same without it.
+/// Measures requests through the proxy and subtracts the times of direct requests.
 #[must_use]
 pub fn overhead() -> Vec<Figure> {
     let maximum = getrlimit(Resource::Nofile).maximum;

@@ -1,4 +1,4 @@
-//! Linearizable reads of one record, beside etcd in the same run.
+//! Benchmarks linearizable reads of one record, compared with etcd in the same run.
 
 use crate::bench::sides::{Aims, Ours, REPETITIONS, Runs, compared, etcd, etcd_readers, runtime};
 use crate::bench::{Effort, Figure};

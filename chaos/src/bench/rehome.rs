@@ -1,5 +1,5 @@
-//! Thousands of agents that move to one node at once, as after the death of another: how long until each has a lease
-//! through it, and whether the kernel dropped any datagram.
+//! Benchmarks rehoming: thousands of agents switch to one node at once, as they do when their node dies. It measures the
+//! time until all have renewed their leases through the new node, and counts datagrams that the kernel dropped.
 
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -14,9 +14,9 @@ use crate::swarm::{Behaviour, Counters, Swarm, Wish, join};
 
 const AGENTS: usize = 2000;
 const SLOTS: u32 = 10;
-/// There and back; each is one figure.
+/// How often the agents switch nodes. Each switch gives one sample.
 const MOVES: usize = 4;
-/// Pause between two moves, for the close notices of the previous one.
+/// The pause between switches, which lets the old connections finish closing.
 const REST: Duration = Duration::from_secs(2);
 const BOUND: Duration = Duration::from_secs(60);
 
@@ -51,9 +51,9 @@ struct Moves {
     /// Seconds until all had moved.
     times: Vec<f64>,
     handshakes: Samples,
-    /// Dials that led to no answered renewal.
+    /// Connection attempts that did not end in a renewed lease.
     in_vain: u64,
-    /// What the nodes took for all of it.
+    /// The nodes' total CPU time for all switches.
     cpu: Duration,
 }
 

@@ -14,7 +14,7 @@ impl Samples {
         self.0.push(took.as_secs_f64() * 1e3);
     }
 
-    /// Adds those of another.
+    /// Adds all measurements of `other`.
     pub fn extend(&mut self, other: Self) {
         self.0.extend(other.0);
     }
@@ -48,7 +48,7 @@ impl Samples {
     }
 }
 
-/// The middle one of repeated figures; 0 when there is none.
+/// Returns the median, or 0 if there are no values.
 #[must_use]
 pub fn median(values: impl IntoIterator<Item = f64>) -> f64 {
     Samples(values.into_iter().collect()).p50()

@@ -6,7 +6,7 @@ use crate::bench::Figure;
 use crate::binaries::Binaries;
 use crate::ran::run;
 
-/// Name, unit and aim of what is printed.
+/// The name, unit and target of each figure that the simulator prints.
 const FIGURES: [(&str, &str, &str); 9] = [
     ("scheduler_decisions", "1/s", ">= 100,000/s"),
     ("scheduler_single_p99", "ms", "<= 1 ms"),

@@ -1,4 +1,5 @@
-//! Sessions, timed through the command line: each figure includes a command's start and its handshake.
+//! Benchmarks agent sessions: transcript storage, moves between hosts, checkpoints (snapshots of a session's files) and
+//! search. Most figures are timed through the CLI, so they include its start-up and TLS handshake.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
@@ -32,7 +33,8 @@ fn answer(session: &str, n: u64, words: &str) -> Value {
     json!({"type": "assistant", "sessionId": session, "uuid": format!("u{n}"), "message": message})
 }
 
-/// From a line in the transcript until the row shows it, which follows the acknowledgement (S6); moves; memory.
+/// Measures moves between hosts, memory per session, and the time until `sessions show` has a new transcript line. A
+/// line is shown only after it is durably stored (rule S6 in docs/protocol.md).
 #[must_use]
 pub fn conversation() -> Vec<Figure> {
     let farm = SessionFarm::start(Plan::default().nodes(3), 2);
@@ -49,7 +51,7 @@ pub fn conversation() -> Vec<Figure> {
     }
     let file = farm.laptop(&format!("ls {}/agent/projects/*/*.jsonl", place(&farm, &name).display()));
     for n in 0..100 {
-        // Out of step with the agent's polling.
+        // Vary the delay, so that the samples do not synchronise with the agent's polling.
         std::thread::sleep(Duration::from_millis(n * 37 % 200));
         let (words, began) = (format!("line {n}"), Instant::now());
         append(file.trim().as_ref(), &answer(&own_id, n, &words).to_string());
@@ -77,7 +79,8 @@ pub fn conversation() -> Vec<Figure> {
     ]
 }
 
-/// One changed file among 50,000, until a majority has it; and a hundred sessions of one repository.
+/// Measures the time to checkpoint one changed file among 50,000 on a majority of nodes, and the storage used by a
+/// hundred sessions of one repository.
 #[must_use]
 pub fn checkpoints() -> Vec<Figure> {
     let farm = SessionFarm::start(Plan::default().nodes(3), 2);
@@ -112,7 +115,7 @@ pub fn checkpoints() -> Vec<Figure> {
     ]
 }
 
-/// A packed repository of 500 MB, ten versions of 2,500 files: its first checkpoint beside `git bundle`.
+/// Compares the first checkpoint of a packed 500 MB repository (ten versions of 2,500 files) with `git bundle`.
 #[must_use]
 pub fn first_checkpoint() -> Vec<Figure> {
     let farm = SessionFarm::start(Plan::default().nodes(3), 0);
@@ -148,7 +151,7 @@ pub fn first_checkpoint() -> Vec<Figure> {
     ]
 }
 
-/// A hundred imported conversations of 10,000 lines, with frequent and rare words.
+/// Measures search in a hundred imported conversations of 10,000 lines each, with frequent and rare words.
 #[must_use]
 pub fn search() -> Vec<Figure> {
     let farm = SessionFarm::start(Plan::default(), 0);

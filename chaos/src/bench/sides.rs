@@ -1,8 +1,9 @@
-//! Both sides of a comparison: three nodes of ours and three members of etcd, both with mTLS, the same keys on each.
+//! Sets up both sides of the comparison with etcd: three Stratavore nodes and three etcd members, each with mTLS and the
+//! same number of keys.
 //!
-//! Our write is `LabelHost`: the only public mutation of a fixed row that carries a value of 256 bytes (four labels);
-//! dedup row, event and audit come with it. Our read is `ListProjects` of one name, whose record has a path of 256
-//! bytes. etcd's are `Put` and `Range` of one key, with values of 256 bytes.
+//! A Stratavore write is `LabelHost`, the only public RPC that can update an existing row with 256 bytes (four labels).
+//! It also stores a deduplication row, an event and an audit record. A read is `ListProjects` for one project, whose
+//! path has 256 bytes. etcd gets `Put` and `Range` of one key, with values of 256 bytes.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -24,21 +25,21 @@ use crate::load::{Load, Operation, Span, closed_loop};
 use crate::processes;
 use crate::swarm::join;
 
-/// Keys of either side.
+/// The number of keys in each system.
 pub const KEYS: usize = 200;
 /// Bytes of a value.
 const VALUE_BYTES: usize = 256;
-/// Keys and values of four labels together are one value.
+/// The keys and values of these four labels add up to [`VALUE_BYTES`].
 const LABELS: [&str; 4] = ["a", "b", "c", "d"];
 const LABEL_BYTES: usize = VALUE_BYTES / LABELS.len() - 1;
 
-/// Setting up takes seconds.
+/// The time limit for set-up, which normally takes seconds.
 pub const SET_UP: Duration = Duration::from_secs(120);
 
 /// Repetitions of a short measurement; the median counts.
 pub const REPETITIONS: usize = 3;
 
-/// Clients and the connections that they share, as etcd's own benchmark is run.
+/// Returns how many connections the clients share. The numbers follow etcd's own benchmark.
 #[must_use]
 pub fn connections(clients: usize) -> usize {
     match clients {
@@ -48,7 +49,7 @@ pub fn connections(clients: usize) -> usize {
     }
 }
 
-/// Our three nodes, and keys.
+/// A three-node Stratavore cluster with the hosts and projects that serve as keys.
 #[derive(Debug)]
 pub struct Ours {
     /// The processes.
@@ -58,7 +59,7 @@ pub struct Ours {
 }
 
 impl Ours {
-    /// Three voters and [`KEYS`] hosts and projects.
+    /// Starts three nodes and creates [`KEYS`] hosts and projects.
     ///
     /// # Panics
     /// When it does not come up.
@@ -128,7 +129,7 @@ fn project_name(at: usize) -> String {
     format!("key-{at}")
 }
 
-/// A project with [`VALUE_BYTES`] in it.
+/// Builds the request for a project whose path has [`VALUE_BYTES`] bytes.
 #[must_use]
 pub fn project(name: &str) -> v1::CreateProjectRequest {
     v1::CreateProjectRequest {
@@ -139,8 +140,8 @@ pub fn project(name: &str) -> v1::CreateProjectRequest {
     }
 }
 
-/// Request ids of one client, in the form of version 7: time, a client identifier, and a counter. A driver that asked the kernel for
-/// each would spend a twentieth of its time there.
+/// Generates one client's request ids as version 7 UUIDs, from the time, a client id and a counter. Asking the kernel
+/// for random bytes each time would take 5% of the load generator's time.
 #[derive(Clone, Debug)]
 struct Ids {
     client: [u8; 16],
@@ -171,7 +172,7 @@ pub struct LabelWriter {
 }
 
 impl LabelWriter {
-    /// Over that connection.
+    /// Creates a writer that uses `channel`.
     #[must_use]
     pub fn new(channel: Channel, host: String) -> Self {
         Self { client: HostServiceClient::new(channel), host, ids: Ids::new() }
@@ -181,7 +182,7 @@ impl LabelWriter {
 impl Operation for LabelWriter {
     async fn once(&mut self) -> Result<u64, String> {
         let id = self.ids.next();
-        // Its end differs each time.
+        // The id ends with a counter, so the value differs in each request.
         let value = id.simple().to_string().repeat(2);
         let value = &value[value.len() - LABEL_BYTES..];
         let request = v1::LabelHostRequest {
@@ -210,7 +211,7 @@ impl Operation for ProjectReader {
     }
 }
 
-/// etcd with its keys; `None` where it is not installed.
+/// Starts etcd and writes its keys. Returns `None` if etcd is not installed.
 #[must_use]
 pub fn etcd(runtime: &Runtime) -> Option<EtcdCluster> {
     let cluster = EtcdCluster::start(runtime)?;
@@ -237,7 +238,7 @@ pub struct EtcdWriter {
 }
 
 impl EtcdWriter {
-    /// Over that connection.
+    /// Creates a writer that uses `channel`.
     #[must_use]
     pub fn new(channel: Channel, key: Vec<u8>) -> Self {
         Self { client: EtcdClient::new(channel), key, ids: Ids::new() }
@@ -285,13 +286,13 @@ pub fn etcd_readers(cluster: &EtcdCluster, runtime: &Runtime, at: usize, clients
     (0..clients).map(|n| EtcdReader { client: client(n), key: etcd_key(n % KEYS) }).collect()
 }
 
-/// What repeated runs of one side gave, and the processor time of its servers for one command, in microseconds: unlike
-/// the rate it hardly depends on what else the machine does.
+/// The results of one system's repeated runs, each with the servers' CPU time per command in microseconds. Unlike the
+/// rate, CPU time hardly depends on other load on the machine.
 #[derive(Clone, Debug, Default)]
 pub struct Runs(Vec<(Load, f64)>);
 
 impl Runs {
-    /// One more run, of servers with these process ids.
+    /// Runs the load once and records the result. `servers` are the process ids of the servers.
     pub fn run<O: Operation>(&mut self, runtime: &Runtime, servers: &[i32], clients: Vec<O>, span: Span) {
         let used = || servers.iter().map(|pid| processes::cpu_time(*pid)).sum::<Duration>();
         let before = used();
@@ -314,7 +315,7 @@ impl Runs {
     }
 }
 
-/// The targets of a comparison; empty = only reported.
+/// The targets of a comparison. A figure with an empty target is only reported.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Aims {
     /// Target ratio of our rate to theirs.
@@ -347,7 +348,7 @@ pub fn compared(name: &str, ours: &Runs, etcd: &Runs, aims: Aims) -> Vec<Figure>
     figures
 }
 
-/// A runtime that both sides are driven from.
+/// Creates the runtime for the clients of both systems.
 #[must_use]
 pub fn runtime() -> Arc<Runtime> {
     api::runtime()

@@ -1,4 +1,4 @@
-//! How long a person waits for `stratavore status`.
+//! Measures how long `stratavore status` takes.
 
 use crate::bench::Figure;
 use crate::bench::samples::{Samples, monotonic};

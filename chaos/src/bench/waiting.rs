@@ -1,4 +1,4 @@
-//! Benchmarks a node with a million waiting runners: its memory, user requests, its startup, and the end of that queue.
+//! Benchmarks a node with a million queued runners: its memory, user requests, its restart, and killing all the runners.
 
 use std::time::Instant;
 
@@ -26,7 +26,7 @@ fn seconds(work: impl FnOnce()) -> f64 {
     began.elapsed().as_secs_f64()
 }
 
-/// One node without hosts; a tenth of the runners has a quota place.
+/// Runs the benchmark on one node without hosts. The project's quota admits a tenth of the runners.
 #[must_use]
 pub fn million() -> Vec<Figure> {
     let mut farm = Plan::default().agents(0).start();

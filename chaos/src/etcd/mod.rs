@@ -1,4 +1,5 @@
-//! Three etcd members on loopback, from Debian's `etcd-server`, requiring certificates from clients and peers as in typical deployments.
+//! Runs three etcd members on loopback for benchmark comparisons. They come from Debian's `etcd-server` and require
+//! certificates from clients and peers, as in typical deployments.
 
 pub mod wire;
 
@@ -27,7 +28,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for querying a member's state.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Room for the longest run: the default of 2 GiB would end one.
+/// The database size limit. The longest benchmark would exceed the default of 2 GiB.
 const QUOTA_BYTES: &str = "8589934592";
 
 /// Name of the files with the credentials that every member and client presents.
@@ -39,7 +40,7 @@ struct Member {
     process: Option<Spawned>,
 }
 
-/// Three members; everything of them is killed and removed when it is dropped.
+/// A cluster of three members. Dropping it kills them and removes their data.
 #[derive(Debug)]
 pub struct EtcdCluster {
     directory: tempfile::TempDir,
@@ -47,7 +48,7 @@ pub struct EtcdCluster {
     members: Vec<Member>,
 }
 
-/// One certificate for everybody: in a comparison of speed nobody is kept out.
+/// Creates one certificate for all members and clients, since the benchmark needs no access control.
 fn certify() -> Result<Credentials, stratavore_certs::Error> {
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let cluster = "0123456789abcdef".to_owned();
@@ -60,13 +61,13 @@ fn certify() -> Result<Credentials, stratavore_certs::Error> {
 }
 
 impl EtcdCluster {
-    /// Whether the program is there.
+    /// Whether etcd is installed.
     #[must_use]
     pub fn is_installed() -> bool {
         Command::new("etcd").arg("--version").output().is_ok_and(|output| output.status.success())
     }
 
-    /// Starts all members and waits for a leader; `None`, said on stderr, where the program is not installed.
+    /// Starts all members and waits for a leader. If etcd is not installed, prints a note and returns `None`.
     ///
     /// # Panics
     /// When no leader is there within a minute.
@@ -142,7 +143,7 @@ impl EtcdCluster {
         self.members.len()
     }
 
-    /// Never.
+    /// Whether the cluster has no members, which is never the case.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.members.is_empty()
@@ -171,7 +172,7 @@ impl EtcdCluster {
         let address = format!("127.0.0.1:{}", self.members[at].ports.grpc);
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?.connect_timeout(CONNECT_TIMEOUT);
         let connector = TlsConnector::from(tls::grpc_client(&self.credentials).expect("a good certificate"));
-        // As in the product's clients: the load driver must cost the same on both sides.
+        // Connect as Stratavore's clients do, so that the load generator costs the same for both systems.
         let dial = tower::service_fn(move |_: http::Uri| {
             let (address, connector) = (address.clone(), connector.clone());
             async move {
@@ -192,7 +193,7 @@ impl EtcdCluster {
         tokio::time::timeout(STATUS_TIMEOUT, asked).await.map_err(|_| "no answer".to_owned())?
     }
 
-    /// Position of the member that leads and says so itself.
+    /// Waits for a member that reports itself as the leader, and returns its index.
     ///
     /// # Panics
     /// When none does within a minute.
@@ -211,7 +212,7 @@ impl EtcdCluster {
         })
     }
 
-    /// Waits until every member follows or leads; their ids.
+    /// Waits until every member knows a leader, and returns the member ids.
     ///
     /// # Panics
     /// When one does not within a minute.

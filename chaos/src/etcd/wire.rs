@@ -16,11 +16,11 @@ pub struct PutRequest {
     pub value: Vec<u8>,
 }
 
-/// `etcdserverpb.PutResponse`; nothing of it is looked at.
+/// `etcdserverpb.PutResponse`, whose fields are not needed.
 #[derive(Clone, PartialEq, Message)]
 pub struct PutResponse {}
 
-/// `etcdserverpb.RangeRequest`; without more it is linearizable.
+/// `etcdserverpb.RangeRequest`, which is linearizable by default.
 #[derive(Clone, PartialEq, Message)]
 pub struct RangeRequest {
     /// First key.
@@ -29,7 +29,7 @@ pub struct RangeRequest {
     /// End (exclusive); empty = only that key.
     #[prost(bytes = "vec", tag = "2")]
     pub range_end: Vec<u8>,
-    /// Without the values.
+    /// Whether to omit the values.
     #[prost(bool, tag = "8")]
     pub keys_only: bool,
 }
@@ -37,7 +37,7 @@ pub struct RangeRequest {
 /// `etcdserverpb.RangeResponse`.
 #[derive(Clone, PartialEq, Message)]
 pub struct RangeResponse {
-    /// What was found.
+    /// The matching keys and values.
     #[prost(message, repeated, tag = "2")]
     pub kvs: Vec<KeyValue>,
 }
@@ -60,7 +60,7 @@ pub struct StatusRequest {}
 /// `etcdserverpb.StatusResponse`.
 #[derive(Clone, PartialEq, Message)]
 pub struct StatusResponse {
-    /// Who answers.
+    /// Identifies the responding member.
     #[prost(message, optional, tag = "1")]
     pub header: Option<Header>,
     /// Member that leads; 0 = none.
@@ -79,7 +79,7 @@ pub struct Header {
 /// `etcdserverpb.MoveLeaderRequest`.
 #[derive(Clone, PartialEq, Message)]
 pub struct MoveLeaderRequest {
-    /// Who shall lead.
+    /// The id of the new leader.
     #[prost(uint64, tag = "1")]
     pub target: u64,
 }
@@ -88,14 +88,14 @@ pub struct MoveLeaderRequest {
 #[derive(Clone, PartialEq, Message)]
 pub struct MoveLeaderResponse {}
 
-/// Calls over one connection.
+/// A client that uses one connection.
 #[derive(Clone, Debug)]
 pub struct EtcdClient {
     grpc: tonic::client::Grpc<Channel>,
 }
 
 impl EtcdClient {
-    /// Over an open connection.
+    /// Wraps an open connection.
     #[must_use]
     pub fn new(channel: Channel) -> Self {
         Self { grpc: tonic::client::Grpc::new(channel).max_decoding_message_size(usize::MAX) }
@@ -152,7 +152,7 @@ impl EtcdClient {
         Ok((status.header.unwrap_or_default().member_id, status.leader))
     }
 
-    /// Has the leader, which must be the one that is asked, hand over.
+    /// Transfers leadership to `target`. This client must be connected to the leader.
     ///
     /// # Errors
     /// The server's status.

@@ -1,4 +1,5 @@
-//! The agents of a farm.
+//! Joins, starts, kills and disconnects the agents of a [`LocalFarm`], the cluster that a test runs on this machine. The
+//! parameter `at` is an index into its agents.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -12,7 +13,7 @@ use crate::spawned::Spawned;
 use super::{Agent, LocalFarm};
 
 impl LocalFarm {
-    /// A token of that role, made with `stratavore token create`, written to a file.
+    /// Creates a join token for `role`, writes it to a file and returns the file's path.
     ///
     /// # Panics
     /// When none is made.
@@ -32,7 +33,7 @@ impl LocalFarm {
         file
     }
 
-    /// `stratavore-agent join` with a token file, whatever comes of it.
+    /// Runs `stratavore-agent join` with a token file, without checking that it succeeds.
     #[must_use]
     #[track_caller]
     pub fn try_join(&self, name: &str, data: &Path, token: &Path, more: &[&str]) -> Ran {
@@ -71,12 +72,12 @@ impl LocalFarm {
         command
     }
 
-    /// Agents are known to the farm's network by the name of their host.
+    /// Returns the name of a host's network namespace, or `None` if the farm runs on loopback.
     fn place_of<'a>(&self, name: &'a str) -> Option<&'a str> {
         self.network.as_ref().map(|_| name)
     }
 
-    /// `stratavore-agent run`, waited for until its host is ready.
+    /// Starts an agent and waits until its host is ready.
     ///
     /// # Panics
     /// When it does not become ready.
@@ -87,7 +88,7 @@ impl LocalFarm {
         self.await_host(&name, "ready");
     }
 
-    /// `stratavore-agent run`, not waited for.
+    /// Starts an agent without waiting for it.
     pub fn spawn_agent(&mut self, at: usize) {
         let log = self.path(&format!("logs/agent-{at}.log"));
         let process = Spawned::start("agent", &mut self.agent_command(at), &log);
@@ -134,7 +135,7 @@ impl LocalFarm {
         self.network.as_ref().expect("a networked farm").heal(&self.agents[at].name);
     }
 
-    /// Position of the node that the host's agent is connected to, as `hosts` says.
+    /// Returns the index of the host's gateway, which is the node that its agent is connected to.
     ///
     /// # Panics
     /// When none is shown within a minute.

@@ -1,4 +1,5 @@
-//! Helpers that query a farm and wait for it to reach a state.
+//! Queries the runners and events of a [`LocalFarm`], the cluster that a test runs on this machine, and waits for runner
+//! states.
 
 use serde_json::Value;
 
@@ -8,7 +9,7 @@ use crate::ran::Ran;
 use super::LocalFarm;
 
 impl LocalFarm {
-    /// All runners, ended ones included; asked again while nobody leads.
+    /// Lists all runners, including ended ones. Retries while the cluster has no leader.
     #[must_use]
     #[track_caller]
     pub fn runners(&self) -> Vec<Value> {
@@ -26,7 +27,7 @@ impl LocalFarm {
         all.into_iter().find(|r| r["id"] == id).unwrap_or_else(|| panic!("runner {id} is not listed"))
     }
 
-    /// Waits until a runner is in that state; the runner then.
+    /// Waits until a runner is in `state`, and returns the runner.
     ///
     /// # Panics
     /// When it is not within a minute.
@@ -35,7 +36,7 @@ impl LocalFarm {
         self.await_runner_that(id, &format!("to be {state}"), |r| r["state"] == state)
     }
 
-    /// Waits until a runner satisfies `condition`; the runner then.
+    /// Waits until a runner satisfies `condition`, and returns the runner.
     ///
     /// # Panics
     /// When it does not within a minute.
@@ -72,7 +73,7 @@ impl LocalFarm {
         pid.unwrap_or_else(|| panic!("no pid: {runner}"))
     }
 
-    /// All events of the log from the first, also those of before a restore, as objects.
+    /// Returns all events as JSON objects, including those from before a restore.
     #[must_use]
     #[track_caller]
     pub fn events(&self) -> Vec<Value> {

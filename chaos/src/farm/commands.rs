@@ -1,4 +1,5 @@
-//! The command line as a person of this farm uses it.
+//! Runs the `stratavore` CLI against a [`LocalFarm`], the cluster that a test runs on this machine. A context is a saved
+//! login to a cluster.
 
 use std::path::Path;
 use std::process::Command;
@@ -52,7 +53,7 @@ impl LocalFarm {
         run(&mut self.bare_command(arguments))
     }
 
-    /// `up` with ports of the farm's own, so that tests do not meet.
+    /// Runs `stratavore up` with this farm's ports, so that parallel tests do not collide.
     #[must_use]
     #[track_caller]
     pub fn up(&self, more: &[&str]) -> Ran {
@@ -73,14 +74,14 @@ impl LocalFarm {
         Terminal::start(&self.binaries.probe(), command, rows, cols)
     }
 
-    /// A project in the farm's work directory that allows a hundred runners.
+    /// Creates a project in the farm's work directory that allows a hundred runners.
     #[track_caller]
     pub fn project(&self, name: &str) {
         let work = self.work();
         self.cli(&["new", name, "--path", &work.to_string_lossy(), "--max-runners", "100"]).ok();
     }
 
-    /// Launches one runner with the given flags and command; its object as the command printed it.
+    /// Launches one runner with the given flags and command, and returns the printed JSON object.
     ///
     /// # Panics
     /// When the launch fails or prints anything but one runner.
@@ -97,7 +98,7 @@ impl LocalFarm {
         runners.swap_remove(0)
     }
 
-    /// Launches one runner and waits until it runs; its id.
+    /// Launches one runner, waits until it runs, and returns its id.
     #[track_caller]
     pub fn running(&self, project: &str, flags: &[&str], command: &[&str]) -> String {
         let runner = self.launch(project, flags, command);
@@ -106,7 +107,7 @@ impl LocalFarm {
         id
     }
 
-    /// A probe's command line, for launching.
+    /// Builds a command line for `stratavore-probe`, the helper program that tests launch as a runner.
     #[must_use]
     pub fn probe(&self, arguments: &[&str]) -> Vec<String> {
         let program = self.binaries.probe().to_string_lossy().into_owned();

@@ -1,4 +1,5 @@
-//! Queries the control plane for its leader and voters, through the command line like everything else.
+//! Queries the nodes of a [`LocalFarm`], the cluster that a test runs on this machine, for their roles, metrics and
+//! state. Nodes are identified by their position in [`LocalFarm::nodes`].
 
 use serde_json::Value;
 
@@ -24,7 +25,7 @@ impl LocalFarm {
         run(command.args(arguments))
     }
 
-    /// Position of the node that has this id or address in `cluster status`.
+    /// Returns the position of the node that an item of `cluster status` describes, matched by address.
     fn position(&self, shown: &Value) -> Option<usize> {
         self.nodes.iter().position(|node| shown["address"] == node.endpoint().as_str())
     }
@@ -80,7 +81,8 @@ impl LocalFarm {
         value.ok_or_else(|| format!("no {name} in:\n{text}"))
     }
 
-    /// Waits until these nodes have applied the same and have the same digest there (P24).
+    /// Waits until these nodes report the same applied index and the same digest of their state (rule P24 in
+    /// docs/protocol.md).
     ///
     /// # Panics
     /// When they do not within two minutes.
@@ -100,7 +102,7 @@ impl LocalFarm {
         });
     }
 
-    /// Position of the node that leads and answers.
+    /// Waits for a reachable leader and returns its position.
     ///
     /// # Panics
     /// When none does within a minute.
@@ -110,7 +112,7 @@ impl LocalFarm {
         self.leader_that("that answers", |_| true)
     }
 
-    /// Waits until another node than `old` leads and answers; its position.
+    /// Waits for a reachable leader other than `old` and returns its position.
     ///
     /// # Panics
     /// When none does within a minute.

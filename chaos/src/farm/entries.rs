@@ -1,4 +1,4 @@
-//! Entries of the replicated log that cost little, for tests that need many of them.
+//! Writes cheap Raft log entries, for tests that need a long log.
 
 use stratavore_proto::v1::SetQuotaRequest;
 use stratavore_proto::v1::project_service_client::ProjectServiceClient;
@@ -7,12 +7,12 @@ use crate::api;
 
 use super::LocalFarm;
 
-/// Calls at once.
+/// The number of concurrent calls.
 const TOGETHER: usize = 64;
 
 impl LocalFarm {
-    /// Writes entries, each with an event, until `enough`: the limit of project `demo` goes back and forth between ten thousand and
-    /// one more.
+    /// Writes entries until `enough` returns true. Each entry switches the runner quota of project `demo` between 10,000
+    /// and 10,001, and creates an event.
     ///
     /// # Panics
     /// When one is refused.

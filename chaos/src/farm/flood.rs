@@ -1,4 +1,5 @@
-//! A runner that writes numbered lines, and clients that record what they see of it. Survival tests are checked against these.
+//! A runner that writes numbered lines, and attached clients that record them. Fault-injection tests use both to check
+//! that no output is lost or duplicated.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -13,7 +14,7 @@ use super::LocalFarm;
 /// The runner's exit code: none that a shell or a signal makes by accident.
 const EXIT_CODE: u8 = 42;
 
-/// A runner that writes numbered lines between the appearance of two files.
+/// A runner that starts writing numbered lines when the file `go` appears, and exits when the file `stop` appears.
 #[derive(Debug)]
 pub struct Flood {
     /// Its id.
@@ -31,7 +32,7 @@ impl Flood {
     pub fn start(farm: &LocalFarm, project: &str, flags: &[&str], lines_per_second: u32) -> Self {
         let tag = uuid::Uuid::new_v4().simple().to_string();
         let (go, stop) = (farm.path(&format!("go-{tag}")), farm.path(&format!("stop-{tag}")));
-        // All output of the long form has to stay in the log.
+        // Long test runs (see [`survival`]) write more slowly, so that all output fits in the runner's log.
         let rate = survival::either(lines_per_second, lines_per_second.div_ceil(10)).to_string();
         let code = EXIT_CODE.to_string();
         let command = farm.probe(&["lines", &go.to_string_lossy(), &stop.to_string_lossy(), &rate, &code]);
@@ -41,7 +42,7 @@ impl Flood {
         Self { runner, pid, go, stop }
     }
 
-    /// Lets it write.
+    /// Tells the runner to start writing.
     ///
     /// # Panics
     /// When the file cannot be made.
@@ -49,7 +50,8 @@ impl Flood {
         fs::write(&self.go, "").expect("let the runner start");
     }
 
-    /// Lets it end, and checks that it ends as the same process, with its own exit code and every line in its log.
+    /// Tells the runner to exit, and checks that it was never restarted, has the expected exit code and has every line
+    /// in its log.
     ///
     /// # Panics
     /// When it ended otherwise, or a line is lost or doubled.
@@ -64,7 +66,7 @@ impl Flood {
     }
 }
 
-/// `attach --from-start` into a file, through the given endpoints in that order.
+/// An `attach --from-start` process whose output goes to a file.
 #[derive(Debug)]
 pub struct Viewer {
     child: Child,
@@ -73,7 +75,7 @@ pub struct Viewer {
 }
 
 impl Viewer {
-    /// Attaches.
+    /// Attaches to `runner`, trying the comma-separated `endpoints` in order.
     ///
     /// # Panics
     /// When the program cannot be started.
@@ -98,7 +100,7 @@ impl Viewer {
         fs::read(&self.seen).unwrap_or_default()
     }
 
-    /// Waits until more has arrived than now.
+    /// Waits until `bytes` more bytes have arrived.
     ///
     /// # Panics
     /// When nothing does within a minute.

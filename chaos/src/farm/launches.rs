@@ -1,4 +1,5 @@
-//! Keeps launching runners while a test does something else to a farm.
+//! Keeps launching runners while a test injects faults into its cluster, and checks that no acknowledged launch is lost.
+//! Such tests have a short and a long form: see [`survival`].
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,7 +19,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// processors too.
 const REST: u32 = 4;
 
-/// Launches until `enough`; the ids of those that were acknowledged.
+/// Launches runners until `enough` is set, and returns the ids of the acknowledged ones.
 fn launches(mut command: impl FnMut() -> std::process::Command, enough: &AtomicBool) -> BTreeSet<String> {
     let mut ids = BTreeSet::new();
     while !enough.load(Ordering::Acquire) {
@@ -34,8 +35,8 @@ fn launches(mut command: impl FnMut() -> std::process::Command, enough: &AtomicB
 }
 
 impl LocalFarm {
-    /// Runs a survival test's faults once, or repeatedly in the long form, while launches in project `demo` continue; every acknowledged
-    /// launch must have run.
+    /// In the short form, runs `faults` once. In the long form, repeats it while launching runners in project `demo`,
+    /// and checks that every acknowledged launch has run.
     #[track_caller]
     pub fn survives(&mut self, mut faults: impl FnMut(&mut Self)) {
         if !survival::is_long() {
@@ -50,7 +51,7 @@ impl LocalFarm {
         self.all_ran(&acknowledged);
     }
 
-    /// Changes the farm while launches in project `demo` go on; the ids of those that were acknowledged.
+    /// Runs `change` while launching runners in project `demo`, and returns the ids of the acknowledged ones.
     ///
     /// # Panics
     /// When `change` does.
@@ -68,7 +69,8 @@ impl LocalFarm {
         })
     }
 
-    /// A launch command over the nodes that are there now; made once, since the farm is changed meanwhile.
+    /// Returns a factory of launch commands for the current nodes. It does not borrow the farm, which the test is
+    /// changing.
     fn launcher(&self) -> impl FnMut() -> std::process::Command + use<> {
         let template =
             self.cli_command(&["--timeout", "30s", "launch", "demo", "--detach", "-o", "json", "--", "true"]);

@@ -1,4 +1,5 @@
-//! A cluster of real processes on loopback, in a directory of its own, that leaves nothing behind.
+//! [`LocalFarm`] is a test cluster (a "farm") of real node and agent processes on this machine. It keeps its files in a
+//! temporary directory. Dropping it kills its processes and removes the directory.
 
 mod agents;
 mod checks;
@@ -28,13 +29,13 @@ use crate::ports::Ports;
 use crate::processes;
 use crate::spawned::Spawned;
 
-/// Where everything of one farm lives. Short, because unix socket paths are bounded by 108 bytes.
+/// The prefix of a farm's directory name. It is short because Unix socket paths are limited to 108 bytes.
 const ROOT_PREFIX: &str = "svx-";
 /// Lines of each log shown when a test fails.
 const LOG_TAIL_LINES: usize = 60;
 
-/// Heartbeats are half of what idle nodes do, and ten times as expensive in programs that are not optimised. Benchmarks, and so the
-/// optimised ones, keep the default.
+/// Debug builds send fewer Raft heartbeats, which are half of an idle node's work and cost ten times as much without
+/// optimisation. Release builds, which benchmarks use, keep the default.
 const SLOW_HEARTBEATS: (&str, &str) = ("STRATAVORE_RAFT__HEARTBEAT_MS", "300");
 
 /// One agent of a farm.
@@ -72,19 +73,19 @@ pub struct LocalFarm {
     pub nodes: Vec<Node>,
     /// Agents in the order of their names.
     pub agents: Vec<Agent>,
-    /// Where every node and agent has an address and a namespace of its own, if the plan says so.
+    /// The network namespaces of the nodes and agents, if the [`Plan`] asks for them.
     pub network: Option<Network>,
 }
 
 impl LocalFarm {
-    /// One node, one agent with 1000 slots, nothing else.
+    /// Starts one node and one agent with 1000 slots.
     #[must_use]
     #[track_caller]
     pub fn start() -> Self {
         Plan::default().start()
     }
 
-    /// Directories only: for tests that start programs themselves.
+    /// Creates only the directories, for tests that start programs themselves.
     ///
     /// # Panics
     /// When no temporary directory can be made.
@@ -113,7 +114,7 @@ impl LocalFarm {
         farm
     }
 
-    /// Everything of this farm lies below; its path is also the tag by which its processes are found.
+    /// The farm's directory. The farm finds its processes by searching `/proc` for this path.
     #[must_use]
     pub fn root(&self) -> &Path {
         self.directory.path()
@@ -137,8 +138,8 @@ impl LocalFarm {
         &self.binaries
     }
 
-    /// Starts programs of this build from now on; running ones continue. All nodes of a cluster need the same heartbeats, and those of
-    /// the first release are not configurable.
+    /// Uses `binaries` for programs started from now on. It also restores the default heartbeat interval, because all
+    /// nodes need the same one and the first release cannot change it.
     pub fn use_programs(&mut self, binaries: &Binaries) {
         self.environment.retain(|(name, _)| name != SLOW_HEARTBEATS.0);
         self.binaries = binaries.clone();
@@ -156,13 +157,14 @@ impl LocalFarm {
         &self.nodes[0].data
     }
 
-    /// The configuration file of the nodes; it exists when the plan has something to say in it.
+    /// The path of the nodes' configuration file, which exists only if the plan has settings.
     #[must_use]
     pub fn configuration(&self) -> PathBuf {
         self.path("node.yaml")
     }
 
-    /// The administrator's context file, as `stratavored init` wrote it; a copy, since a first node may lose its disk.
+    /// The administrator's context file (saved login). This prefers the copy, because a test may delete the first node's
+    /// data.
     #[must_use]
     pub fn admin_context(&self) -> PathBuf {
         let copy = self.path("admin.yaml");
@@ -175,7 +177,7 @@ impl LocalFarm {
         self.command_at(None, program)
     }
 
-    /// The same, run at a place of the farm's network.
+    /// Like [`Self::command`], but runs in the network namespace named `place`, if given.
     ///
     /// # Panics
     /// When there is such a place but no network.
@@ -218,13 +220,13 @@ impl LocalFarm {
         found
     }
 
-    /// The shims of this farm's agents and their guardians.
+    /// Lists this farm's shims (the processes that own runners' terminals) and their guardian parent processes.
     #[must_use]
     pub fn shims(&self) -> Vec<processes::Seen> {
         self.processes().into_iter().filter(processes::Seen::is_shim).collect()
     }
 
-    /// What the command lines of this farm's processes mention: its root, and data that is kept elsewhere.
+    /// Returns the paths that identify this farm's processes: its root, and data directories outside the root.
     fn tags(&self) -> Vec<String> {
         let root = self.root().to_path_buf();
         let data =
@@ -279,7 +281,7 @@ impl LocalFarm {
         }
     }
 
-    /// Logs in which a program of the product panicked: never right, whatever a test does to it.
+    /// Returns the panic messages found in the logs. No test may make a Stratavore program panic.
     fn panics(&self) -> Vec<String> {
         let panicked = |log: &PathBuf| {
             let bytes = std::fs::read(log).unwrap_or_default();

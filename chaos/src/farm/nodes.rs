@@ -1,4 +1,5 @@
-//! Starts, stops and signals the individual control-plane nodes of a farm.
+//! Starts, stops and signals the nodes of a [`LocalFarm`], the cluster that a test runs on this machine. The parameter
+//! `at` is an index into its nodes.
 
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::path::PathBuf;
@@ -28,18 +29,19 @@ pub struct Node {
     pub ports: Ports,
     /// The address it is reached at.
     pub address: IpAddr,
-    /// Member of the farm's network, if there is one.
+    /// The name of its network namespace, if the farm uses namespaces.
     pub place: Option<String>,
     /// How far its clock is ahead of this machine's, in seconds.
     pub clock_ahead_s: i64,
-    /// `STEP:N`: it dies when it reaches that step of the history for the Nth time; only a debug build can be told so.
+    /// `STEP:N` makes the node die the Nth time it reaches that step of exporting events. Only debug builds support
+    /// this.
     pub dies_at_step: Option<String>,
     /// The process, once started.
     pub process: Option<Spawned>,
 }
 
 impl Node {
-    /// One that is reached at this address, at free ports.
+    /// Describes a node at `address` with free ports.
     #[must_use]
     pub fn new(data: PathBuf, address: IpAddr) -> Self {
         Self {
@@ -69,7 +71,7 @@ impl Node {
         (self.address, self.ports.quic).into()
     }
 
-    /// Where others join through it.
+    /// The address through which hosts and other nodes join.
     #[must_use]
     pub fn join_server(&self) -> String {
         format!("{}:{}", self.address, self.ports.join)
@@ -120,7 +122,7 @@ impl LocalFarm {
         command
     }
 
-    /// `stratavored restore` in the place of the first node, whatever comes of it.
+    /// Runs `stratavored restore` with the first node's directory and ports, without checking that it succeeds.
     #[must_use]
     #[track_caller]
     pub fn try_restore(&self, file: &std::path::Path, more: &[&str]) -> Ran {
@@ -130,8 +132,8 @@ impl LocalFarm {
         run(command.args(self.nodes[0].ports.flags()))
     }
 
-    /// One more node: a token, `stratavored join`, `stratavored run`; its position. It is waited for until it serves,
-    /// not until it is a voter.
+    /// Joins and starts another node, and returns its index. Waits until the node serves requests, but not until it is a
+    /// voter.
     ///
     /// # Panics
     /// When it cannot join or does not come up.
@@ -144,7 +146,7 @@ impl LocalFarm {
         at
     }
 
-    /// The place of one more node, which has not joined yet.
+    /// Chooses the directory, address and ports of another node without joining it, and returns its index.
     pub fn prepare_node(&mut self) -> usize {
         let at = self.nodes.len();
         let mut node = Node::new(self.path(&format!("n{at}")), [127, 0, 0, 1].into());
@@ -155,7 +157,7 @@ impl LocalFarm {
         at
     }
 
-    /// `stratavored join` of node `at` with a token file, whatever comes of it. All nodes that run are its servers.
+    /// Runs `stratavored join` for node `at` against all running nodes, without checking that it succeeds.
     #[must_use]
     #[track_caller]
     pub fn try_join_node(&mut self, at: usize, token: &std::path::Path) -> Ran {
@@ -173,7 +175,7 @@ impl LocalFarm {
         running.collect::<Vec<_>>().join(",")
     }
 
-    /// `stratavored run` of the first node, waited for until it serves.
+    /// Starts the first node and waits until it serves requests.
     ///
     /// # Panics
     /// When it does not come up.
@@ -182,7 +184,7 @@ impl LocalFarm {
         self.start_node_at(0);
     }
 
-    /// `stratavored run` of node `at`, waited for until it serves.
+    /// Starts node `at` and waits until it serves requests.
     ///
     /// # Panics
     /// When it does not come up.
@@ -192,12 +194,12 @@ impl LocalFarm {
         self.await_node_at(at);
     }
 
-    /// `stratavored run` of node `at`, not waited for.
+    /// Starts node `at` without waiting for it.
     pub fn spawn_node(&mut self, at: usize) {
         self.spawn_node_with(at, &[]);
     }
 
-    /// The same with more flags.
+    /// Like [`Self::spawn_node`], with extra flags.
     pub fn spawn_node_with(&mut self, at: usize, flags: &[String]) {
         let mut command = self.node_command(at, "run");
         command.args(flags);
@@ -218,8 +220,8 @@ impl LocalFarm {
         self.await_node_at(0);
     }
 
-    /// Waits until node `at` serves: `/readyz` says yes, or, in a namespace where that page is out of reach, its API
-    /// port takes connections.
+    /// Waits until `/readyz` of node `at` succeeds. That page is unreachable in a network namespace, so there this waits
+    /// for the API port to accept connections.
     ///
     /// # Panics
     /// When the node exits or does not become ready; shows its log.
@@ -245,14 +247,14 @@ impl LocalFarm {
         });
     }
 
-    /// `stratavored run` of the first node that is expected to refuse: runs to its end.
+    /// Runs the first node until it exits, for tests that expect it to refuse to start.
     #[must_use]
     #[track_caller]
     pub fn run_node_to_end(&self, more: &[&str]) -> Ran {
         run(self.node_command(0, "run").args(more))
     }
 
-    /// `stratavored run` of node `at` that is expected to refuse: runs to its end.
+    /// Runs node `at` until it exits, for tests that expect it to refuse to start.
     #[must_use]
     #[track_caller]
     pub fn run_node_at_to_end(&self, at: usize) -> Ran {
@@ -275,7 +277,7 @@ impl LocalFarm {
         self.nodes[at].process.as_mut().expect("a started node").kill9();
     }
 
-    /// SIGTERM to node `at`, waited for.
+    /// Sends SIGTERM to node `at` and waits for it to exit.
     ///
     /// # Panics
     /// When it was not started, or does not end well.
@@ -285,7 +287,7 @@ impl LocalFarm {
         assert!(status.success(), "node {at} ended with {status}");
     }
 
-    /// SIGSTOP to node `at`: it holds its connections and says nothing.
+    /// Sends SIGSTOP to node `at`, which keeps its connections open but stops responding.
     ///
     /// # Panics
     /// When it was not started.

@@ -1,4 +1,4 @@
-//! The initial configuration of a farm.
+//! [`Plan`] is the builder for a [`LocalFarm`], the cluster that a test runs on this machine.
 
 use std::path::{Path, PathBuf};
 
@@ -23,16 +23,16 @@ pub struct Plan {
     programs: Option<Binaries>,
 }
 
-/// Lengths of lease and hold in milliseconds, fixed at init; shorter than the defaults, so that tests need not wait.
+/// Lease timings in milliseconds, fixed when the cluster is created. Tests shorten them to avoid waiting.
 #[derive(Clone, Copy, Debug)]
 pub struct Lease {
-    /// Of a lease.
+    /// How long a host counts as present after its last renewal.
     pub ttl_ms: u64,
-    /// Between two renewals.
+    /// The interval between renewals.
     pub renew_ms: u64,
-    /// Between TERM and KILL in the stop sequence.
+    /// The delay between SIGTERM and SIGKILL when a runner is stopped.
     pub kill_grace_ms: u64,
-    /// How long a `stop` runner lives without contact.
+    /// How long a runner launched with `--on-disconnect stop` may live while its host has no contact with the cluster.
     pub hold_ms: u64,
 }
 
@@ -83,7 +83,7 @@ impl Plan {
         self
     }
 
-    /// Another lease than the default one.
+    /// Overrides the default lease timings.
     #[must_use]
     pub fn lease(mut self, lease: Lease) -> Self {
         self.lease = Some(lease);
@@ -119,21 +119,21 @@ impl Plan {
         self
     }
 
-    /// Puts the first agent's data there instead.
+    /// Sets the first agent's data directory.
     #[must_use]
     pub fn agent_data(mut self, directory: &Path) -> Self {
         self.agent_data = Some(directory.to_path_buf());
         self
     }
 
-    /// Puts the node's data there instead.
+    /// Sets the first node's data directory.
     #[must_use]
     pub fn node_data(mut self, directory: &Path) -> Self {
         self.node_data = Some(directory.to_path_buf());
         self
     }
 
-    /// Starts node and agents directly, each waited for until it is ready.
+    /// Starts the nodes and agents, and waits until each is ready.
     ///
     /// # Panics
     /// When a program does not come up.
@@ -160,7 +160,7 @@ impl Plan {
         farm
     }
 
-    /// What the nodes' configuration file says; empty when there is none.
+    /// Returns the text of the nodes' configuration file, which is empty if no file is needed.
     fn configuration(&self) -> String {
         let mut text = String::new();
         if let Some(Lease { ttl_ms, renew_ms, kill_grace_ms, hold_ms }) = self.lease {
@@ -175,7 +175,7 @@ impl Plan {
         text
     }
 
-    /// Directories, network and configuration; nothing runs yet.
+    /// Creates the directories, network and configuration without starting any program.
     fn farm(self) -> LocalFarm {
         let mut farm = LocalFarm::empty();
         if let Some(programs) = &self.programs {

@@ -1,4 +1,5 @@
-//! A clone of a single-node cluster at another address: each of the two is its own only voter, so both lead.
+//! Runs a copy (a "twin") of a single-node cluster at another address. The original and the copy each consider
+//! themselves the only voter, so both become leader.
 
 use std::path::Path;
 
@@ -11,18 +12,18 @@ use super::LocalFarm;
 /// Another address of this machine; the ports are those of the original.
 const ADDRESS: &str = "127.0.0.2";
 
-/// The copy.
+/// The running copy of the node.
 #[derive(Debug)]
 pub struct Twin {
     endpoint: String,
-    /// Where its metrics are, on 127.0.0.1.
+    /// Its metrics port on 127.0.0.1.
     pub metrics: u16,
     /// Its process.
     pub process: Spawned,
 }
 
 impl LocalFarm {
-    /// Stops the first node and starts a copy of it; the original is for the caller to start again.
+    /// Stops the first node and starts a copy of it. The caller restarts the original.
     ///
     /// # Panics
     /// When the node does not stop or cannot be copied.

@@ -1,4 +1,4 @@
-//! An SMTP server without TLS that wants a login.
+//! A fake SMTP server for notification tests. It offers a login without TLS, and records every mail.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -11,7 +11,7 @@ use crate::eventually::{SOON, eventually};
 #[derive(Debug, Clone)]
 pub struct Mail {
     pub recipients: Vec<String>,
-    /// Unfolded.
+    /// The header lines, with continuation lines joined.
     pub headers: Vec<String>,
     /// Decoded, with `\n` as the end of a line.
     pub body: String,
@@ -49,7 +49,7 @@ impl Mail {
 
 #[derive(Debug, Default)]
 struct Spool {
-    /// It reads a mail, and then says that it cannot take it now.
+    /// If set, the server reads each mail and then rejects it with a temporary error.
     is_full: bool,
     mails: Vec<Mail>,
 }
@@ -91,7 +91,7 @@ fn converse(spool: &Shared<Spool>, mut stream: &TcpStream) -> std::io::Result<()
 
 impl MailServer {
     pub const LOGIN: &str = "farm";
-    /// Made up.
+    /// A made-up password.
     pub const PASSWORD: &str = "made-up-mail-password";
 
     #[must_use]
@@ -102,7 +102,7 @@ impl MailServer {
         Self { url: format!("smtp://127.0.0.1:{port}?tls=none"), spool }
     }
 
-    /// The password goes to stdin.
+    /// Returns the CLI arguments that add this server as a notification channel. The CLI reads the password from stdin.
     #[must_use]
     pub fn add_arguments(&self) -> Vec<&str> {
         vec![
@@ -122,13 +122,13 @@ impl MailServer {
         self.spool.lock().is_full = is_full;
     }
 
-    /// All that it has read.
+    /// Returns all received mails, including rejected ones.
     #[must_use]
     pub fn mails(&self) -> Vec<Mail> {
         self.spool.lock().mails.clone()
     }
 
-    /// The first accepted mail whose body has these words, once there is one.
+    /// Waits for the first accepted mail whose body contains `words`.
     #[track_caller]
     pub fn accepted(&self, words: &str) -> Mail {
         eventually(&format!("a mail with {words:?}"), SOON * 3, || {

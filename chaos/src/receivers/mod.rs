@@ -20,7 +20,7 @@ pub use self::webhook::{Behaviour, Webhook};
 use crate::farm::LocalFarm;
 use crate::ran::{Ran, run};
 
-/// What a server's threads and the test both look at.
+/// State that a server's threads share with the test.
 #[derive(Debug, Default)]
 struct Shared<T>(Arc<Mutex<T>>);
 
@@ -37,14 +37,14 @@ impl<T> Shared<T> {
 }
 
 impl LocalFarm {
-    /// The command line as the administrator, with a key on its stdin.
+    /// Runs the CLI as the administrator, with `input` on stdin.
     #[must_use]
     #[track_caller]
     pub fn cli_with_input(&self, arguments: &[&str], input: &str) -> Ran {
         self.with_input(&self.cli_command(arguments), input)
     }
 
-    /// Any command of the farm, with this on its stdin.
+    /// Runs `command` in the test cluster's environment, with `input` on stdin.
     #[must_use]
     #[track_caller]
     pub fn with_input(&self, command: &Command, input: &str) -> Ran {

@@ -1,4 +1,4 @@
-//! An ntfy server with one protected topic and its reply topic.
+//! A fake server for the push service ntfy. It has one token-protected topic for notifications, and one for replies.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -14,7 +14,7 @@ use crate::eventually::{SOON, eventually};
 struct Topics {
     published: Vec<Value>,
     replies: Vec<String>,
-    /// Counts up to end the subscriptions.
+    /// Incrementing this counter closes all open subscriptions.
     cuts: usize,
     /// The `since` of each subscription.
     subscriptions: Vec<String>,
@@ -22,7 +22,7 @@ struct Topics {
 
 #[derive(Debug)]
 pub struct Ntfy {
-    /// Of the topic.
+    /// The URL of the notification topic.
     pub url: String,
     topics: Shared<Topics>,
 }
@@ -51,7 +51,7 @@ fn subscription(topics: &Shared<Topics>, since: &str, stream: &mut TcpStream) {
 }
 
 impl Ntfy {
-    /// Made up.
+    /// A made-up access token.
     pub const TOKEN: &str = "tk_made0up0token0of0ntfy";
 
     #[must_use]
@@ -74,7 +74,7 @@ impl Ntfy {
         Self { url: format!("{url}/farm"), topics }
     }
 
-    /// The first message whose title or text has these words, once there is one.
+    /// Waits for the first message whose title or text contains `words`.
     #[track_caller]
     pub fn message(&self, words: &str) -> Value {
         eventually(&format!("an ntfy message with {words:?}"), SOON * 3, || {
@@ -90,7 +90,7 @@ impl Ntfy {
         self.topics.lock().published.clone()
     }
 
-    /// Does what the app does for an action, which has to lead to this server.
+    /// Simulates pressing an action button in the ntfy app. The action must post to this server's reply topic.
     #[track_caller]
     pub fn press(&self, action: &Value) {
         assert_eq!(

@@ -9,9 +9,9 @@ use serde_json::Value;
 
 #[derive(Debug, Clone)]
 pub struct Request {
-    /// With its query.
+    /// The path, including the query string.
     pub path: String,
-    /// By their names in lower case.
+    /// The headers, keyed by lower-case name.
     pub headers: BTreeMap<String, String>,
     pub body: String,
 }
@@ -50,7 +50,7 @@ pub(super) fn accept(serve: impl Fn(TcpStream) + Send + Sync + 'static) -> u16 {
     port
 }
 
-/// Its URL.
+/// Starts a server that passes each request to `serve`, and returns its URL.
 pub(super) fn start(serve: impl Fn(Request, &mut TcpStream) + Send + Sync + 'static) -> String {
     let port = accept(move |mut stream| {
         if let Some(request) = Request::read(&stream) {
@@ -60,7 +60,7 @@ pub(super) fn start(serve: impl Fn(Request, &mut TcpStream) + Send + Sync + 'sta
     format!("http://127.0.0.1:{port}")
 }
 
-/// Each of the `headers` ends its line. The body ends with the connection.
+/// Writes a response. Each line in `headers` must end with CRLF. Closing the connection marks the end of the body.
 pub(super) fn respond(stream: &mut TcpStream, status: u16, headers: &str, body: &str) {
     stream
         .write_all(format!("HTTP/1.1 {status} Status\r\nConnection: close\r\n{headers}\r\n{body}").as_bytes())

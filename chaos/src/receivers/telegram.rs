@@ -1,4 +1,5 @@
-//! A Bot API with one bot. It refuses what is over Telegram's limits, and keeps an update until it is confirmed.
+//! A fake Telegram Bot API with one bot, for notification tests. Like Telegram, it rejects oversized messages and keeps
+//! each update until the client confirms it.
 
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ struct Bot {
     messages: Vec<Value>,
     updates: Vec<Value>,
     confirmed: usize,
-    /// Of `answerCallbackQuery`.
+    /// The bodies of `answerCallbackQuery` calls, which are the bot's responses to button presses.
     notes: Vec<Value>,
 }
 
@@ -60,7 +61,7 @@ pub struct Telegram {
 }
 
 impl Telegram {
-    /// Made up.
+    /// A made-up bot token.
     pub const TOKEN: &str = "123456:made-up-token-of-a-bot";
 
     #[must_use]
@@ -101,7 +102,7 @@ impl Telegram {
         Self { url, bot }
     }
 
-    /// For chat 42; the token goes to stdin.
+    /// Returns the CLI arguments that add chat 42 as a notification channel. The CLI reads the token from stdin.
     #[must_use]
     pub fn add_arguments(&self) -> Vec<&str> {
         vec!["notify", "add", "telegram", "--chat", "42", "--url", &self.url]
@@ -121,13 +122,13 @@ impl Telegram {
         self.bot.lock().messages.clone()
     }
 
-    /// The first message with these words, once there is one.
+    /// Waits for the first message that contains `words`.
     #[track_caller]
     pub fn message(&self, words: &str) -> Value {
         self.await_message(words, |_| true)
     }
 
-    /// The first with these words and with buttons.
+    /// Waits for the first message that contains `words` and has buttons.
     #[track_caller]
     pub fn question(&self, words: &str) -> Value {
         self.await_message(words, |message| buttons(message).next().is_some())
@@ -149,7 +150,7 @@ impl Telegram {
         buttons(message).filter_map(|button| button["text"].as_str()).collect()
     }
 
-    /// What the button of this label carries.
+    /// Returns the callback data of the button with `label`.
     #[must_use]
     #[track_caller]
     pub fn data(message: &Value, label: &str) -> String {
@@ -157,13 +158,13 @@ impl Telegram {
         button["callback_data"].as_str().unwrap_or_default().to_owned()
     }
 
-    /// Presses a button; the id of the press.
+    /// Presses a button and returns the id of the callback query.
     #[track_caller]
     pub fn press(&self, message: &Value, label: &str) -> String {
         self.press_with(message, &Self::data(message, label))
     }
 
-    /// A press with any data, as a changed client can make it.
+    /// Sends a button press with arbitrary callback data, as a modified client could.
     pub fn press_with(&self, message: &Value, data: &str) -> String {
         let mut bot = self.bot.lock();
         let id = bot.updates.len();
@@ -179,7 +180,7 @@ impl Telegram {
         bot.updates.push(json!({"update_id": id, "message": reply}));
     }
 
-    /// All that the bot has said to a press.
+    /// Returns all of the bot's responses to a button press.
     #[must_use]
     pub fn outcomes(&self, press: &str) -> Vec<String> {
         let bot = self.bot.lock();
@@ -187,7 +188,7 @@ impl Telegram {
         notes.filter_map(|note| Some(note["text"].as_str()?.to_owned())).collect()
     }
 
-    /// What the bot says to a press: it begins with `Answered` or with `Not answered`.
+    /// Waits for the bot's response to a button press, which begins with `Answered` or `Not answered`.
     #[track_caller]
     pub fn outcome(&self, press: &str) -> String {
         eventually("the bot's word on a press", SOON * 3, || {

@@ -1,4 +1,4 @@
-//! A receiver of webhooks, which also stands for Slack.
+//! A fake webhook receiver for notification tests. It also stands in for Slack.
 
 use std::io::Read;
 
@@ -35,9 +35,9 @@ pub struct Webhook {
 }
 
 impl Webhook {
-    /// The end of its URL, which is as good as a password.
+    /// The path of the webhook URL, which must be kept secret like a password.
     pub const PATH: &str = "/hook/path-that-is-secret";
-    /// Of every response.
+    /// The body of every response.
     pub const BODY: &str = "words-of-the-server";
 
     #[must_use]
@@ -65,7 +65,7 @@ impl Webhook {
         self.seen.lock().behaviour = behaviour;
     }
 
-    /// All that came, in order.
+    /// Returns all received requests in order.
     #[must_use]
     pub fn requests(&self) -> Vec<Request> {
         self.seen.lock().requests.iter().map(|(request, _)| request.clone()).collect()
@@ -82,7 +82,7 @@ impl Webhook {
             .collect()
     }
 
-    /// The first accepted request whose body has these words, once there is one.
+    /// Waits for the first accepted request whose body contains `words`.
     #[track_caller]
     pub fn accepted(&self, words: &str) -> Request {
         eventually(&format!("a webhook with {words:?}"), SOON * 3, || {
@@ -109,7 +109,7 @@ impl Webhook {
 }
 
 impl Request {
-    /// By the convention of Standard Webhooks.
+    /// Checks the request's signature according to the Standard Webhooks specification.
     #[must_use]
     pub fn is_signed_with(&self, secret: &str) -> bool {
         let key = BASE64.decode(secret.trim_start_matches("whsec_").as_bytes()).expect("a secret in base64");

@@ -1,4 +1,4 @@
-//! The programs of the first release: anything written against them or stored by them has to work with today's programs.
+//! Finds or builds the programs of the first release, which compatibility tests run together with the current programs.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -6,15 +6,16 @@ use std::process::Command;
 
 use crate::binaries::Binaries;
 
-/// The first release.
+/// The commit of the first release.
 pub const COMMIT: &str = "0d892f3";
 
-/// A directory with its three programs, where somebody has them already.
+/// Names a directory with the first release's three programs, to avoid building them.
 pub const DIRECTORY_VARIABLE: &str = "STRATAVORE_FIRST_RELEASE_DIR";
 
 const PROGRAMS: [&str; 3] = ["stratavore", "stratavored", "stratavore-agent"];
 
-/// Its programs: those of [`DIRECTORY_VARIABLE`], or those built by an earlier run, or built here from the repository's history.
+/// Returns the programs in [`DIRECTORY_VARIABLE`] if it is set. Otherwise builds them from the Git history and caches
+/// them.
 ///
 /// # Panics
 /// When they cannot be built.
@@ -36,7 +37,7 @@ pub fn programs() -> Binaries {
     Binaries::of(&built)
 }
 
-/// Takes the sources out of the repository and compiles them, beside the build of today.
+/// Extracts the first release's sources from Git and compiles them in `place`.
 fn build(place: &Path) {
     eprintln!("building the first release ({COMMIT}) in {}; this is done once", place.display());
     let source = place.join("source");

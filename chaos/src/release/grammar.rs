@@ -1,5 +1,5 @@
-//! The command-line grammar: commands, their aliases and arguments, options with values, defaults and variables. Read from `--help`,
-//! which every program of every release prints.
+//! Extracts a program's command-line grammar from its `--help` output: commands, aliases, arguments, options, defaults
+//! and environment variables. Compatibility tests compare the grammars of two releases.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,7 @@ pub(super) fn typed(program: &str, help: impl Fn(&[String]) -> String) -> BTreeS
             for alias in entry.bracket("alias") {
                 lines.insert(format!("{name} {alias}"));
             }
-            // Made by the parser, and about itself only.
+            // clap generates the `help` command, so it has no grammar of ours.
             if command != "help" {
                 open.push([path.as_slice(), &[command.to_owned()]].concat());
             }
@@ -41,7 +41,7 @@ fn arguments(help: &str) -> impl Iterator<Item = String> {
     let (mut least, mut most, mut any) = (0, 0, false);
     while let Some(word) = words.next() {
         if word.starts_with('-') {
-            // The value of an option that must be given.
+            // Skip the value of a required option.
             words.next_if(|next| next.starts_with('<'));
             continue;
         }
@@ -81,7 +81,7 @@ impl Entry {
     }
 }
 
-/// Splits a help text where a new command or option begins: at most six blanks before it.
+/// Splits a help text into its commands and options. A command is indented by two spaces, and an option by at most six.
 fn entries(help: &str) -> Vec<Entry> {
     let mut found: Vec<Entry> = Vec::new();
     let (mut of_commands, mut of_options) = (false, false);
@@ -110,7 +110,7 @@ struct Flag {
     /// `--count`, `-c`, and every alias.
     names: Vec<String>,
     takes_value: bool,
-    /// It may also stand alone.
+    /// Whether the option may also be given without a value.
     value_is_optional: bool,
     values: Vec<String>,
     default: Vec<String>,

@@ -1,5 +1,6 @@
-//! A scenario that does each kind of user action once: what is stored, sent and printed during it is what a release has promised. It
-//! uses only commands of the first release, so that every later release can run the same scenario.
+//! A scenario that performs each kind of user action once. Compatibility tests record what a release stores, sends and
+//! prints during it, and check later versions against that record. It uses only commands of the first release, so that
+//! every release can run it.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -13,10 +14,10 @@ use crate::ran::{Ran, run};
 
 use super::shapes::Shapes;
 
-/// Names that projects of the first release may have although commands of later ones have them too.
+/// Project names that the first release allowed and that later became command names.
 pub const LIKE_COMMANDS: [&str; 4] = ["sessions", "budget", "export", "config"];
 
-/// Runs until it is killed.
+/// A command that runs until it is killed.
 const ENDLESS: [&str; 2] = ["sleep", "1000000"];
 
 /// The scenario's hosts, named after what happens to them.
@@ -31,12 +32,13 @@ pub struct Seen {
     pub codes: BTreeSet<String>,
 }
 
-/// The address of a scenario node: separate from all others, so that its stored data can be opened at the same address.
+/// Returns a node's address. No other test uses this range, so the recorded data can later be reopened at the same
+/// address.
 fn address(node: u8) -> IpAddr {
     [127, 83, 0, node].into()
 }
 
-/// One more node at an address of its own; its position.
+/// Joins and starts another node at its own address, and returns its index.
 #[track_caller]
 fn add_node(farm: &mut LocalFarm, number: u8) -> usize {
     let at = farm.prepare_node();
@@ -47,7 +49,7 @@ fn add_node(farm: &mut LocalFarm, number: u8) -> usize {
     at
 }
 
-/// A cluster of three nodes with all [`HOSTS`], of these programs and with these sections in its configuration.
+/// Starts a cluster of three nodes and all [`HOSTS`] from `programs`, with `sections` as its configuration.
 ///
 /// # Panics
 /// When it does not come up.
@@ -78,7 +80,7 @@ pub struct Life<'a> {
 }
 
 impl<'a> Life<'a> {
-    /// Does everything once; anything running at the end keeps running.
+    /// Runs the whole scenario and returns what it observed. Runners that are still running are left running.
     ///
     /// # Panics
     /// When a command does not do what it is for.
@@ -108,7 +110,7 @@ impl<'a> Life<'a> {
         ran
     }
 
-    /// Remembers how a command has ended, which has to be with that code.
+    /// Checks that a command exited with `code`, and records the code under the description `what`.
     #[track_caller]
     fn ended(&mut self, ran: Ran, code: u8, what: &str) {
         ran.exits(code.into());
@@ -196,7 +198,7 @@ impl<'a> Life<'a> {
         }
     }
 
-    /// A second person comes and works.
+    /// Logs in a second user, who launches a runner, then creates and revokes tokens.
     fn people(&mut self) {
         let token = self.farm.token("user", &["--ttl", "120s"]);
         let servers = self.farm.nodes[0].join_server();

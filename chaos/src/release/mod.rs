@@ -1,6 +1,6 @@
-//! Release compatibility: anything written against a release or stored by it works with every later version. Each release has a
-//! directory below `chaos/releases`, created by its own programs (`stratavore-chaos record`), and the tests open and compare all of
-//! them.
+//! Support for compatibility tests, which check that scripts and data from a release work with every later version.
+//! `stratavore-chaos record` saves a release's interface and data in a directory below `chaos/releases`, and the tests
+//! check all those directories.
 
 pub mod first;
 pub mod life;

@@ -13,15 +13,16 @@ use super::life::{HOSTS, Seen};
 use super::shapes::{Shapes, is_kept};
 use super::{grammar, rpcs};
 
-/// Lines by kind; a kind is a file beside what the release has stored.
+/// The lines, grouped by kind. Each kind is saved as `KIND.txt` in the release's directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Promises(pub BTreeMap<String, BTreeSet<String>>);
 
-/// Fields of JSON, the one kind whose lines need not be equal.
+/// The kind that lists the fields of JSON output. Only here may lines differ, because `null` matches any type.
 const OUTPUT: &str = "output";
 
 impl Promises {
-    /// The promises of a cluster that has run the scenario: its programs, answers, metrics, messages and tables.
+    /// Collects the promises of a cluster that has run the recording scenario, from its programs, output, metrics,
+    /// messages and tables.
     ///
     /// # Panics
     /// When it does not answer.
@@ -89,7 +90,7 @@ impl Promises {
     }
 }
 
-/// A recorded line as it should have been: the first release showed its empty passwords as if they were set.
+/// Corrects a known error in a recorded line: the first release printed empty passwords as if they were set.
 #[must_use]
 pub fn corrected(line: &str) -> String {
     line.replace(r#".password = "...""#, r#".password = """#)
@@ -121,7 +122,7 @@ fn configuration(farm: &LocalFarm) -> BTreeSet<String> {
     ran.stdout.lines().map(str::to_owned).collect()
 }
 
-/// Names, types and labels, from every node, since some have a value at the leader only.
+/// Collects metric names, types and labels. It asks every node, since only the leader reports some metrics.
 fn metrics(farm: &LocalFarm) -> BTreeSet<String> {
     let pages = farm.nodes.iter().map(|node| http::get(node.ports.metrics, "/metrics").expect("metrics").1);
     pages.flat_map(|page| page.lines().filter_map(of_metric).collect::<Vec<_>>()).collect()
@@ -141,7 +142,8 @@ fn of_metric(line: &str) -> Option<String> {
     Some(format!("{name} by {}", labels.join(", ")))
 }
 
-/// The routing key with user-chosen names left open, the headers, and the fields of the body.
+/// Describes a broker message: its routing key with placeholders for project and host names, its headers, and its body's
+/// fields.
 fn of_message(message: &Message) -> Vec<String> {
     let mut body = Shapes::default();
     body.add("body", &message.body).expect("a body of JSON");

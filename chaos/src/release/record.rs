@@ -1,4 +1,5 @@
-//! Creates a release's directory using its own programs: what the release promised, and what one of its clusters stored.
+//! Records a release for compatibility tests. It runs a fixed scenario with the release's programs, then saves their
+//! public interface (the "promises") and the data that the cluster stored.
 
 use std::fs;
 use std::path::Path;
@@ -13,7 +14,8 @@ use super::life::{self, Life};
 use super::promises::Promises;
 use super::stored;
 
-/// What no later version needs: locks, logs of the database's own, and the space that is kept free.
+/// Files omitted from the record: locks, sockets, the database's diagnostic files, and the file that reserves disk
+/// space.
 const LEFT_OUT: [&str; 6] = ["reserve", "LOCK", "LOG", "LOG.old.*", "OPTIONS-*", "*.sock"];
 
 /// Runs the scenario with a release's programs, and writes to `into` what they promised and stored.
@@ -22,7 +24,7 @@ const LEFT_OUT: [&str; 6] = ["reserve", "LOCK", "LOG", "LOG.old.*", "OPTIONS-*",
 /// When the programs do not do what they are for.
 pub fn record(programs: &Binaries, into: &Path) {
     fs::create_dir_all(into).expect("make the release's directory");
-    // The programs run in directories of their own.
+    // Make the path absolute, because the programs have different working directories.
     let into = &into.canonicalize().expect("find the release's directory");
     let (postgres, rabbitmq) = (Postgres::start(), Rabbitmq::start());
     let consumer = Consumer::start(&rabbitmq, "everything", "#");

@@ -1,5 +1,5 @@
-//! Methods, messages and their numbers, as a node reports them by gRPC reflection. They include the records of stored data and the
-//! messages between nodes and agents.
+//! Lists a node's RPC methods, messages and field numbers through gRPC reflection, so that compatibility tests can
+//! compare releases. The messages include stored records and the protocol between nodes and agents.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -15,10 +15,10 @@ use crate::api;
 
 const REFLECTION: &str = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo";
 
-/// A file without a service, which only those who speak QUIC need.
+/// The agent protocol's file. It declares no service, so it must be requested by name.
 const OF_AGENTS: &str = "stratavore/v1/agent.proto";
 
-/// What is asked of reflection; one of them.
+/// A reflection request. Exactly one field is set.
 #[derive(Clone, PartialEq, Message)]
 struct Question {
     #[prost(string, optional, tag = "3")]
@@ -55,7 +55,7 @@ struct Service {
     name: String,
 }
 
-/// One line for each method, field and value that the node of this context knows.
+/// Returns one line per method, field and enum value, from the node named in the context file (a saved login).
 ///
 /// # Errors
 /// It does not answer.
@@ -76,7 +76,7 @@ pub(super) async fn known(context: &Path) -> anyhow::Result<BTreeSet<String>> {
     Ok(files.values().flat_map(of_file).collect())
 }
 
-/// One file and, in turn, those that it builds on.
+/// Adds the requested file and its transitive imports to `files`.
 async fn collect(
     channel: &Channel,
     question: Question,
@@ -96,7 +96,7 @@ async fn collect(
     Ok(())
 }
 
-/// The method takes a stream of questions; a stream of one is sent like a single call.
+/// Sends one reflection request. The RPC is streaming, but a stream of one request is encoded like a unary call.
 async fn ask(channel: &Channel, question: Question) -> anyhow::Result<Answer> {
     let answer = api::call(channel.clone(), REFLECTION, Bytes::from(question.encode_to_vec())).await?;
     Ok(Answer::decode(answer)?)

@@ -1,10 +1,11 @@
-//! The fields of JSON output: which there are, and what each holds.
+//! Records the shape of JSON output, meaning its fields and their types, so that compatibility tests can compare
+//! releases.
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-/// Fields whose own fields are named by users.
+/// Objects whose keys are chosen by users.
 const NAMED_BY_USERS: [&str; 1] = ["labels"];
 
 /// Maps a position in an output to its type: `launch items[].exit.code` to `number`. A field that has only been seen empty is `null`.
@@ -12,7 +13,7 @@ const NAMED_BY_USERS: [&str; 1] = ["labels"];
 pub struct Shapes(BTreeMap<String, &'static str>);
 
 impl Shapes {
-    /// Adds what a command has printed: one value, or one a line.
+    /// Adds the fields of a command's output, which is one JSON value or one value per line.
     ///
     /// # Errors
     /// It is no JSON.
@@ -55,8 +56,8 @@ impl Shapes {
     }
 }
 
-/// Whether a field that was `promised` is kept by one of the lines of today: the same, or one of the two was only ever seen
-/// empty.
+/// Whether `today` still has the field in the recorded line `promised`. The types must be equal, unless either is
+/// `null`.
 #[must_use]
 pub(super) fn is_kept(promised: &str, today: &BTreeMap<&str, &str>) -> bool {
     let Some((path, kind)) = promised.rsplit_once(": ") else { return false };

@@ -1,4 +1,5 @@
-//! Reopens the data that a release's programs stored: copies of its nodes' directories, an agent's directory, a backup and the tables.
+//! Unpacks the data recorded from a release, so that tests can open it with the current programs: node directories, an
+//! agent's directory, a backup and a Postgres dump.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -15,26 +16,26 @@ use crate::ran::run;
 
 use super::life::HOSTS;
 
-/// One file holds all of it: a database's files are many, and mostly alike.
+/// The archive of all the data. The database files are many and similar, so they compress well together.
 const ARCHIVE: &str = "stored.tar.xz";
 
-/// What its own command line showed, by file.
+/// File names, each with the CLI command whose output was recorded in that file.
 pub const SHOWN: [(&str, &[&str]); 3] = [
     ("runners.json", &["runners", "--all"]),
     ("events.json", &["events", "--no-follow"]),
     ("audit.json", &["audit", "list", "--limit", "1000"]),
 ];
 
-/// A farm of what a release has stored; nothing runs yet.
+/// A test cluster made from a release's recorded data, with no process started yet.
 #[derive(Debug)]
 pub struct Stored {
-    /// Its nodes have the addresses that they had, which agents and contexts know.
+    /// The cluster. Its nodes keep their recorded addresses, because the agent and the saved logins refer to them.
     pub farm: LocalFarm,
-    /// Two copies cannot have the same addresses at once.
+    /// A lock that allows only one copy at a time, since all copies use the same addresses.
     _alone: File,
 }
 
-/// Puts everything in `directory` into the directory of a release.
+/// Archives the contents of `directory` into the release's directory.
 pub(super) fn pack(directory: &Path, release: &Path) {
     let mut tar = Command::new("tar");
     tar.args(["--sort=name", "--owner=0", "--group=0", "--numeric-owner", "-cJf"]).arg(release.join(ARCHIVE));
@@ -42,7 +43,7 @@ pub(super) fn pack(directory: &Path, release: &Path) {
 }
 
 impl Stored {
-    /// Copies of all of it, for these programs. Waits while another copy is in use.
+    /// Unpacks the recorded data, to be run by `programs`. Waits while another copy is in use.
     ///
     /// # Panics
     /// When the release has no archive, or it is not whole.
@@ -70,7 +71,7 @@ impl Stored {
         self.farm.spawn_node_with(at, &["--metrics-port".to_owned(), metrics]);
     }
 
-    /// The whole stored state, exported by the first node alone: without the others it can add nothing.
+    /// Starts only the first node and exports its state. Without a quorum, the node cannot change that state.
     ///
     /// # Panics
     /// When it does not open what is stored.

@@ -1,11 +1,13 @@
-//! A company's own CA, made with `openssl` as an administrator would.
+//! Creates a private certificate authority with `openssl`, as an administrator would, for tests of TLS connections to
+//! other servers.
 
 use std::path::PathBuf;
 use std::process::Command;
 
 use crate::ran::{Ran, run};
 
-/// The files `ca.crt` and `server.key`, and two certificates of that key: `v3.crt` for 127.0.0.1, and `v1.crt`.
+/// A directory with `ca.crt`, `server.key` and two certificates for that key: `v3.crt` for 127.0.0.1, and the X.509
+/// version 1 certificate `v1.crt`.
 #[derive(Debug)]
 pub struct Authority(tempfile::TempDir);
 
@@ -38,7 +40,7 @@ impl Authority {
         self.0.path().join(name)
     }
 
-    /// The line that makes a node trust it, for the section of either server.
+    /// Returns the configuration line that makes a node trust this CA. It fits the Postgres and RabbitMQ sections.
     #[must_use]
     pub fn configuration(&self) -> String {
         format!("    ca_file: {}\n", self.path("ca.crt").display())

@@ -1,5 +1,5 @@
-//! A consumer of all messages, with manual acknowledgements, on a durable queue: it sees what automation that reads from the broker
-//! sees.
+//! A RabbitMQ consumer that records the events that nodes publish. It uses a durable queue and manual acknowledgements,
+//! as a user's automation would.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,10 +18,10 @@ use tokio::sync::oneshot;
 use crate::bench::samples::Samples;
 use crate::services::{PASSWORD, Vhost};
 
-/// Between two attempts to reach a broker that is away.
+/// The delay between attempts to reconnect to the broker.
 const RETRY: Duration = Duration::from_millis(200);
 
-/// The exchange of the product.
+/// The exchange to which nodes publish events.
 pub const EXCHANGE: &str = "stratavore.events";
 
 /// One delivery.
@@ -33,13 +33,13 @@ pub struct Seen {
     pub key: String,
     /// Headers that are text: the CloudEvents attributes.
     pub attributes: BTreeMap<String, String>,
-    /// Whether a broker's restart keeps it.
+    /// Whether the message survives a restart of the broker.
     pub persistent: bool,
     /// The body.
     pub body: String,
 }
 
-/// Reads a queue until it is dropped, through any number of the broker's deaths.
+/// Reads a queue until it is dropped, reconnecting whenever the broker restarts.
 #[derive(Debug)]
 pub struct Consumer {
     seen: Arc<Mutex<Vec<(Seen, Timestamp)>>>,
@@ -57,7 +57,7 @@ impl Consumer {
         Self::with_password(vhost, PASSWORD, queue, pattern)
     }
 
-    /// The same at a broker that has another password.
+    /// Like [`Self::start`], with a different password.
     ///
     /// # Panics
     /// When the broker refuses.
@@ -92,7 +92,7 @@ impl Consumer {
         seen.iter().map(|(seen, _)| seen.clone()).collect()
     }
 
-    /// From each event's own time to its arrival here.
+    /// Returns the delay from each event's timestamp to its arrival here.
     ///
     /// # Panics
     /// When a message does not say when its event happened.

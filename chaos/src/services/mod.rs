@@ -1,5 +1,5 @@
-//! Private servers for tests: real Postgres and RabbitMQ in directories of their own, started, killed and taken away by
-//! the test that owns them. Nothing of the system's own services is touched.
+//! Runs real Postgres and RabbitMQ servers for tests, each in a temporary directory. The system's own services are not
+//! touched.
 
 mod authority;
 pub mod consumer;
@@ -20,5 +20,5 @@ pub use vhost::Vhost;
 /// The user that nodes connect as.
 pub const USER: &str = "stratavore";
 
-/// The password of that user; looked for in every log, where it must not be.
+/// That user's password. Tests check that it appears in no log.
 pub const PASSWORD: &str = "correct-horse-battery";

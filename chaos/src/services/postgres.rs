@@ -20,10 +20,10 @@ pub const DATABASE: &str = "stratavore_state";
 /// A start after a crash replays its log, on a machine that may be busy.
 const READY_WITHIN: Duration = Duration::from_secs(300);
 
-/// Start attempts, to give the children of a killed server time to notice.
+/// The number of start attempts. A start fails until the children of a killed server have exited.
 const RESTARTS: u32 = 20;
 
-/// Sessions of [`Postgres::hold`] that have their lock.
+/// SQL that selects the sessions started by [`Postgres::hold`] that have acquired their lock.
 const HOLDERS: &str = "FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND application_name = 'psql'";
 
 /// One server; killed and removed when dropped.
@@ -54,7 +54,7 @@ impl Postgres {
         server
     }
 
-    /// A place for a server.
+    /// Creates the directory and chooses the port for a server.
     fn prepare() -> Self {
         let directory = tempfile::Builder::new().prefix("svx-pg-").tempdir_in("/tmp").expect("a directory");
         let installed = stratavore_servers::Postgres::find().expect("`deploy/packages.sh test` installs it");
@@ -63,7 +63,7 @@ impl Postgres {
         Self { directory, installed, port: Ports::free().grpc, process: None }
     }
 
-    /// A running replica of this server: it has everything and takes no writes.
+    /// Starts a read-only replica of this server.
     ///
     /// # Panics
     /// When it cannot be made.
@@ -93,13 +93,13 @@ impl Postgres {
         held
     }
 
-    /// Ends what [`Self::hold`] has begun.
+    /// Releases the lock taken by [`Self::hold`].
     pub fn release(&self, mut held: Spawned) {
         self.sql(&format!("SELECT pg_cancel_backend(pid) {HOLDERS}"));
         held.wait();
     }
 
-    /// Starts again, and offers TLS with one of the authority's certificates.
+    /// Restarts the server with TLS enabled, using one of the authority's certificates.
     ///
     /// # Panics
     /// When the files cannot be copied.
@@ -155,7 +155,7 @@ impl Postgres {
                 return;
             }
             assert!(attempt < RESTARTS, "Postgres does not start:\n{}", self.log());
-            // The children of the killed one have not gone yet.
+            // The killed server's children have not exited yet.
             std::thread::sleep(Duration::from_millis(100 * u64::from(attempt)));
         }
     }
@@ -163,7 +163,7 @@ impl Postgres {
     fn spawn(&mut self) {
         let mut command = self.installed.server(self.directory.path(), self.port);
         command.arg("-k").arg(self.directory.path()).args(["-c", "max_connections=50"]);
-        // How late a row is committed can then be asked of the server.
+        // Lets benchmarks query when each row was committed.
         command.args(["-c", "track_commit_timestamp=on"]);
         self.process = Some(Spawned::start("postgres", &mut command, &self.path("log")));
     }
@@ -183,12 +183,12 @@ impl Postgres {
     #[track_caller]
     pub fn stop(&mut self) {
         let process = self.process.as_mut().expect("a running Postgres");
-        // Fast: sessions are ended, not waited for.
+        // SIGINT requests a fast shutdown, which does not wait for sessions.
         process.signal(Signal::INT);
         process.wait();
     }
 
-    /// From now on connections over TCP have to be TLS, which this server does not have.
+    /// Makes the server require TLS on TCP connections, although it does not offer TLS.
     ///
     /// # Panics
     /// When its access rules cannot be changed.
@@ -200,7 +200,7 @@ impl Postgres {
         self.sql("SELECT pg_reload_conf()");
     }
 
-    /// What the server has written.
+    /// Returns the server's log.
     #[must_use]
     pub fn log(&self) -> String {
         fs::read_to_string(self.path("log")).unwrap_or_default()
@@ -227,7 +227,7 @@ impl Postgres {
         self.sql_in(DATABASE, sql)
     }
 
-    /// The same without a panic.
+    /// Like [`Self::sql`], but returns a failure instead of panicking.
     #[must_use]
     pub fn try_sql(&self, sql: &str) -> Ran {
         run(self.psql(DATABASE).args(["-c", sql]))
@@ -263,14 +263,14 @@ impl Postgres {
     /// When the server refuses any of it.
     #[track_caller]
     pub fn load(&self, file: &Path) {
-        // Where the server's user may read it.
+        // Copy the file to where the server's Unix user can read it.
         let copy = self.path("load.sql");
         fs::copy(file, &copy).expect("copy the SQL");
         fs::set_permissions(&copy, fs::Permissions::from_mode(0o644)).expect("let the server's user read it");
         run(self.psql(DATABASE).arg("-f").arg(copy)).ok();
     }
 
-    /// One number.
+    /// Runs a query that returns a single number.
     ///
     /// # Panics
     /// When the answer is not a number.

@@ -1,4 +1,5 @@
-//! A private RabbitMQ: node name, ports, cookie, home and name server (epmd) are its own, and all of them end with it.
+//! Runs a RabbitMQ broker for one test, with its own Erlang node name, ports, cookie, home directory and name server
+//! (epmd).
 
 use std::fs;
 use std::ops::Deref;
@@ -19,8 +20,8 @@ use crate::spawned::Spawned;
 /// The broker takes four seconds on an idle machine.
 const READY_WITHIN: Duration = Duration::from_secs(400);
 
-/// Four bytes, and the SHA-256 of them and [`PASSWORD`], in Base64: the form in which a broker accepts a user along with the user's
-/// vhosts.
+/// [`PASSWORD`] as a RabbitMQ definitions file needs it: Base64 of a four-byte salt and the SHA-256 of salt and
+/// password.
 const PASSWORD_HASH: &str = "c3Z4MJdYuER3/2f9H5oWyu6EmKV795jk0AQN/mP1FKF2i3y4";
 
 /// A vhost that the nodes' user may read and not write.
@@ -70,7 +71,7 @@ impl Rabbitmq {
         crate::ran::run(control.args(["set_vm_memory_high_watermark", if on { "0" } else { "0.4" }])).ok();
     }
 
-    /// A running broker with so many vhosts, called by their numbers, for as many farms, and [`CLOSED`].
+    /// Starts a broker with `count` vhosts named `0`, `1` and so on, plus [`CLOSED`].
     ///
     /// # Panics
     /// As [`Self::start`].
@@ -154,7 +155,7 @@ impl Rabbitmq {
         process.wait();
     }
 
-    /// SIGSTOP: it holds its connections and says nothing.
+    /// Sends SIGSTOP, so that the broker keeps its connections open but stops responding.
     ///
     /// # Panics
     /// When it does not run.
@@ -188,8 +189,8 @@ impl Drop for Rabbitmq {
     }
 }
 
-/// A plugin directory with only the broker and none of the forty others. Scanning those would take a quarter of a start's processor
-/// time.
+/// Creates a plugin directory with only the broker itself. Scanning the forty other plugins would take a quarter of the
+/// start-up CPU time.
 fn only_the_broker(all: &Path, into: &Path) {
     fs::create_dir(into).expect("make a directory of plugins");
     for installed in fs::read_dir(all).expect("read the broker's files").flatten() {

@@ -1,7 +1,8 @@
-//! One broker shared by all tests that just need a broker, each with its own vhost, since a start takes seconds of processor time.
+//! Lets tests share one RabbitMQ broker, each with its own vhost, because starting a broker takes seconds of CPU time.
 //!
-//! Tests are separate processes, so the broker belongs to another one, `stratavore-chaos share-broker`. The first test starts it, and it
-//! exits when it has not been used for a while. Each test that uses it holds a shared lock on the file `users`.
+//! Tests are separate processes, so the broker is owned by `stratavore-chaos share-broker`. The first test starts that
+//! process, which exits when the broker has been unused for a while. Each test that uses the broker holds a shared lock
+//! on the file `users`.
 
 use std::fs::{self, File, OpenOptions};
 use std::ops::Deref;
@@ -19,16 +20,16 @@ use crate::services::{Rabbitmq, Vhost};
 /// Name prefix of the directory; each user has their own, since users cannot write each other's files.
 const DIRECTORY: &str = "/tmp/stratavore-chaos-broker";
 
-/// More than there are tests that want one. An empty one costs the broker's start little.
+/// The number of vhosts, which exceeds the number of tests that need one. Empty vhosts hardly slow the start.
 const VHOSTS: usize = 32;
 
-/// Longer than the gap between tests.
+/// The idle time after which the broker exits. It is longer than the gap between tests.
 const UNUSED_FOR: Duration = Duration::from_secs(30);
 
 /// A broker's start on a busy machine.
 const READY_WITHIN: Duration = Duration::from_secs(420);
 
-/// An exclusive vhost on a shared broker. The broker cannot be stopped.
+/// A vhost for one test on the shared broker, which the test cannot stop.
 #[derive(Debug)]
 pub struct SharedRabbitmq {
     vhost: Vhost,
@@ -75,15 +76,15 @@ fn lock(path: &Path, how: FlockOperation) -> Option<File> {
     flock(&file, how).ok().map(|()| file)
 }
 
-/// The port of the running broker. The serving process holds the file, since a port left by a killed one may belong to another process
-/// by now.
+/// Returns the running broker's port. The port file counts only while it is locked, since a killed process leaves a
+/// stale one.
 fn running(directory: &Path) -> Option<u16> {
     let file = directory.join("port");
     let port = fs::read_to_string(&file).ok()?.parse().ok()?;
     lock(&file, FlockOperation::NonBlockingLockShared).is_none().then_some(port)
 }
 
-/// Starts it, unless another test does so right now.
+/// Starts the broker unless another test has just done so, and returns its port.
 #[track_caller]
 fn started(directory: &Path) -> u16 {
     let _alone = lock(&directory.join("starting"), FlockOperation::LockExclusive);
@@ -127,7 +128,7 @@ pub fn serve() {
     let mut used = Instant::now();
     loop {
         std::thread::sleep(Duration::from_secs(1));
-        // A test that arrives while this is held finds no port, and starts another broker.
+        // A test that arrives during shutdown waits for this lock, then finds no port file and starts another broker.
         let nobody = lock(&directory.join("users"), FlockOperation::NonBlockingLockExclusive);
         if nobody.is_none() {
             used = Instant::now();

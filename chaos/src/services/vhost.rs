@@ -1,4 +1,4 @@
-//! Where messages go: one vhost of a broker on this machine.
+//! Configures and manipulates one RabbitMQ vhost on this machine, to which a test's nodes publish events.
 
 use lapin::options::{ExchangeDeleteOptions, QueueBindOptions, QueueDeclareOptions, QueueDeleteOptions};
 use lapin::types::{AMQPValue, FieldTable};
@@ -53,7 +53,7 @@ impl Vhost {
         bound.expect("bind a queue");
     }
 
-    /// Deletes a queue and what is in it, as anybody with the right to may.
+    /// Deletes a queue and its messages, as a broker's administrator might.
     ///
     /// # Panics
     /// When the broker refuses.

@@ -1,4 +1,5 @@
-//! One simulated agent: keeps a link, renews, and reports what it was told to start.
+//! One simulated agent for benchmarks. It keeps a connection (link) to a node, renews its host's lease, and answers
+//! start orders with reports without starting processes. A grant is the node's reply to a lease renewal.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -15,17 +16,17 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::link::{Host, Link, ended, running};
 use super::{Behaviour, Counters, Moved, Wish};
 
-/// Waits after a try that failed, doubling with full jitter: as the real agent's, see `agent/src/link/backoff.rs`.
+/// The range of the retry delay, which doubles with jitter as in `agent/src/link/backoff.rs`.
 const WAIT_MIN: Duration = Duration::from_millis(200);
 const WAIT_MAX: Duration = Duration::from_secs(8);
 
-/// For the first grant of another node.
+/// How long the agent waits for the first grant when it switches to another node.
 const TRIAL: Duration = Duration::from_secs(4);
 
-/// As the real agent's, see `agent/src/supervisor/lease.rs`.
+/// The most round-trip time that the agent credits to a renewal, as in `agent/src/supervisor/lease.rs`.
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(250);
 
-/// A random share of `whole`.
+/// Returns a random fraction of `whole`.
 fn share(whole: Duration) -> Duration {
     let word = u32::try_from(uuid::Uuid::new_v4().as_u128() & 0xffff).unwrap_or(0);
     whole.mul_f64(f64::from(word) / f64::from(0x1_0000_u32))
@@ -42,17 +43,18 @@ pub(super) struct Agent {
     pub(super) counters: Arc<Counters>,
 }
 
-/// What is on the host.
+/// The host's state, which outlives a connection.
 #[derive(Debug, Default)]
 struct Known {
-    /// A lease was granted once.
+    /// Whether the host has ever been granted a lease.
     granted: bool,
-    /// Highest state index seen (P14).
+    /// The highest state index that any node has sent (rule P14 in docs/protocol.md).
     seen: Option<v1::Epoch>,
     runners: BTreeMap<(String, u64), v1::Observation>,
 }
 
-/// When an agent sends each message. Here all are sent with a renewal, which is what the default periods amount to.
+/// The times at which periodic messages are due. All are sent together with a renewal, as they are with the default
+/// periods.
 #[derive(Debug)]
 struct Due {
     renewal: Instant,
@@ -60,12 +62,12 @@ struct Due {
     resync: Instant,
     /// When the last renewal was sent.
     renewed: Instant,
-    /// Nothing is sent before, unless a runner comes.
+    /// An agent without runners sends nothing before this time.
     idle_until: Instant,
 }
 
 impl Due {
-    /// Spread over `span`, like agents that did not start together.
+    /// Schedules the first renewal at a random time within `span`, so that the agents are not synchronised.
     fn within(span: Duration, link: &Link) -> Self {
         let now = Instant::now();
         let resync = now + link.periods.resync;
@@ -83,7 +85,7 @@ impl Due {
 }
 
 impl Agent {
-    /// For ever.
+    /// Runs the agent forever, reconnecting whenever its link breaks.
     pub(super) async fn run(self, mut wishes: watch::Receiver<Wish>) {
         let mut known = Known::default();
         loop {
@@ -99,7 +101,7 @@ impl Agent {
         wish.node.unwrap_or(self.home)
     }
 
-    /// Until the node has welcomed.
+    /// Connects with retries until the node accepts the agent. Returns the link and its handshake time.
     async fn dial(&self, node: usize, known: &Known) -> (Link, Duration) {
         let mut ceiling = WAIT_MIN;
         loop {
@@ -119,7 +121,7 @@ impl Agent {
         }
     }
 
-    /// Until the link breaks.
+    /// Handles messages, timers and changes of settings until the link breaks.
     async fn keep(
         &self,
         mut link: Link,
@@ -160,7 +162,7 @@ impl Agent {
         }
     }
 
-    /// The periodic messages.
+    /// Sends a renewal, and the other periodic messages that are due.
     async fn speak(&self, link: &mut Link, due: &mut Due, known: &Known) -> anyhow::Result<()> {
         let now = Instant::now();
         (due.renewed, due.renewal) = (now, now + link.periods.renew);
@@ -180,7 +182,7 @@ impl Agent {
         Ok(())
     }
 
-    /// P17: a link to another node that has answered a renewal. The current link stays meanwhile.
+    /// Connects to another node and waits until it answers a renewal. The current link stays open meanwhile (rule P17).
     async fn to_another(&self, node: usize, known: &Known) -> Link {
         let began = Instant::now();
         let (link, handshake) = loop {
@@ -251,7 +253,7 @@ fn key(runner: &str, epoch: Option<v1::Epoch>) -> (String, u64) {
 }
 
 impl Known {
-    /// What has ended and is recorded need not be remembered.
+    /// Forgets ended runners whose reports the cluster has acknowledged.
     fn acknowledged(&mut self, ack: v1::ObservedAck) {
         for one in ack.runners {
             let key = key(&one.runner, one.epoch);
@@ -262,7 +264,7 @@ impl Known {
     }
 }
 
-/// The later of two positions.
+/// Selects the later of two state indexes.
 trait Later {
     fn max_by(self, other: Self) -> Self;
 }

@@ -18,11 +18,11 @@ use tonic::transport::Channel;
 
 use crate::api;
 
-/// Joins under way at one node.
+/// The number of concurrent joins per node.
 const WORKERS_PER_NODE: usize = 6;
-/// After the node let nobody in.
+/// The delay before retrying a join that the node's rate limit rejected.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Timeout for one host, wherever it is in line: all the others may be ahead of it.
+/// The timeout for one join. It is long because all other hosts may be admitted first.
 const BOUND: Duration = Duration::from_secs(240);
 
 /// A host of the cluster, and its key.
@@ -47,8 +47,8 @@ struct Crowd {
     slots: u32,
 }
 
-/// Joins `count` hosts `PREFIX-0` and so on, through the join ports `servers`, as the administrator of `context`. They
-/// come in the order of their names.
+/// Joins `count` hosts named `PREFIX-0`, `PREFIX-1` and so on through `servers`, using the administrator's login in
+/// `context`. Returns them in the order of their numbers.
 ///
 /// # Errors
 /// A token is refused, or nobody lets one in for minutes.
@@ -113,7 +113,7 @@ impl Crowd {
     }
 }
 
-/// Asks until the node lets one in.
+/// Sends the join request, retrying until the node answers.
 async fn redeem(
     server: &str,
     token: &JoinToken,
@@ -122,7 +122,7 @@ async fn redeem(
     let give_up = Instant::now() + BOUND;
     loop {
         let refused = match stratavore_join::ask(server, token, &request).await {
-            // It is over its rate, and has closed the connection.
+            // The node closed the connection because of its rate limit.
             Err(JoinError::Unanswered(cause)) => cause,
             settled => return settled.context("a host could not join"),
         };

@@ -1,4 +1,5 @@
-//! One link of a simulated agent: handshake, hello, welcome, and frames both ways.
+//! A simulated agent's QUIC connection (link) to a node. The agent sends a hello, the node accepts it with a welcome,
+//! and then both exchange frames. A grant is the node's reply to a lease renewal.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,14 +18,14 @@ use tokio::time::{Instant, timeout};
 use super::join::Joined;
 use super::socket;
 
-/// As the real agent's.
+/// The timeouts match those of the real agent.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(6);
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The same for every host: they never reboot.
+/// All simulated hosts use this boot id, since they never reboot.
 const BOOT_ID: &str = "6f2a4f8e-9d1b-4c57-8a35-0c1d2e3f4a5b";
 
-/// A host as it introduces itself.
+/// The identity that a simulated host presents to nodes.
 #[derive(Debug)]
 pub struct Host {
     id: String,
@@ -34,7 +35,7 @@ pub struct Host {
 }
 
 impl Host {
-    /// Of one that joined.
+    /// Creates the identity of a host that has joined.
     ///
     /// # Errors
     /// Its credentials are of no use for QUIC.
@@ -50,7 +51,7 @@ impl Host {
             cluster_id: self.cluster.clone(),
             boot_id: BOOT_ID.to_owned(),
             instance: vec![7; 16].into(),
-            // P14: counted up with every connection.
+            // The counter lets nodes recognise the newest connection (rule P14 in docs/protocol.md).
             connection: self.connections.fetch_add(1, Ordering::AcqRel) + 1,
             protocol_min: AGENT_PROTOCOL_MIN,
             protocol_max: AGENT_PROTOCOL_MAX,
@@ -71,36 +72,37 @@ impl Host {
     }
 }
 
-/// Between two periodic messages of each kind.
+/// The intervals of the agent's periodic messages.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Periods {
     /// Renewals.
     pub renew: Duration,
     /// Load reports.
     pub load: Duration,
-    /// Full lists.
+    /// Full lists of the host's runners.
     pub resync: Duration,
 }
 
-/// A link that was welcomed.
+/// A connection that the node has accepted.
 #[derive(Debug)]
 pub struct Link {
     connection: quinn::Connection,
     send: quinn::SendStream,
     reader: FrameReader<quinn::RecvStream>,
     host_epoch: Option<v1::Epoch>,
-    /// P13: of the newest bounding grant.
+    /// The phase number of the newest grant that changed an unlimited lease to a limited one. Renewals echo it as
+    /// confirmation (rule P13).
     phase: u64,
-    /// From the dial to the QUIC connection.
+    /// How long the QUIC handshake took.
     pub handshake: Duration,
-    /// As the welcome said.
+    /// The intervals that the node set in its welcome.
     pub periods: Periods,
-    /// What the welcome ordered, until it is taken.
+    /// The runners that the welcome told the host to run, until the caller takes them.
     pub first: Option<v1::Desired>,
 }
 
 impl Link {
-    /// Dials a node and says hello with what is on the host.
+    /// Connects to a node and sends a hello that lists the host's runners.
     ///
     /// # Errors
     /// The node is not there, refuses, or is silent.
@@ -167,7 +169,7 @@ impl Link {
         }
     }
 
-    /// Asks for a lease, as of now.
+    /// Sends a lease renewal with the current time.
     ///
     /// # Errors
     /// The link is gone.
@@ -192,7 +194,7 @@ fn boottime_ns() -> u64 {
     u64::try_from(now.tv_sec).unwrap_or(0) * 1_000_000_000 + u64::try_from(now.tv_nsec).unwrap_or(0)
 }
 
-/// A report that an epoch is running, at revision `rev`.
+/// Builds a report that a runner is running, at revision `rev`.
 #[must_use]
 pub fn running(line: &v1::DesiredRunner, rev: u64) -> v1::Observation {
     v1::Observation {
@@ -207,7 +209,7 @@ pub fn running(line: &v1::DesiredRunner, rev: u64) -> v1::Observation {
     }
 }
 
-/// A report that an epoch has run and ended successfully.
+/// Builds a report that a runner has exited successfully.
 #[must_use]
 pub fn ended(line: &v1::DesiredRunner) -> v1::Observation {
     v1::Observation {

@@ -1,5 +1,6 @@
-//! Simulated agents: hosts that joined with tokens, real QUIC links with their own keys and the real protocol, but no
-//! shims. A start order is answered with a report at once. Thousands of them fit one process.
+//! Runs thousands of simulated agents (a swarm) in one process, for benchmarks. Each has its own key and speaks the real
+//! protocol over a QUIC connection (link), but answers start orders without starting processes. A grant is a node's
+//! reply to a lease renewal.
 
 pub mod agent;
 pub mod join;
@@ -19,34 +20,33 @@ use agent::Agent;
 use join::Joined;
 use link::Host;
 
-/// Agents that share one UDP socket on this side; real ones have their own, thousands of which would cost more memory
-/// than their connections.
+/// Agents share UDP sockets, because thousands of sockets would use more memory than the connections do.
 const AGENTS_PER_SOCKET: usize = 64;
 
-/// Agents are started as hosts that boot one after the other: a thousand a second, and fewer on a machine that is busy, where
-/// so many at once would only meet their timeouts.
+/// Agents start in batches, at most a thousand per second and with a limit on how many are still connecting. On a busy
+/// machine, more at once would only time out.
 const STARTED_AT_ONCE: usize = 50;
 const START_PAUSE: Duration = Duration::from_millis(50);
 const STARTING_MAX: u64 = 500;
 
-/// Between two looks of [`Swarm::until`].
+/// The poll interval of [`Swarm::until`].
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
-/// What a simulated agent says to a start order.
+/// How a simulated agent answers a start order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Behaviour {
-    /// It runs.
+    /// It reports that the runner is running.
     Runs,
-    /// It has run and ended well.
+    /// It reports that the runner has exited successfully.
     Ends,
 }
 
-/// What an agent counts, over all of them.
+/// Counters summed over all agents.
 #[derive(Default)]
 pub struct Counters {
-    /// Agents that have held a grant.
+    /// Agents that have received at least one grant.
     pub ready: AtomicU64,
-    /// Links that were welcomed.
+    /// Links that a node accepted.
     pub welcomed: AtomicU64,
     /// Renewals sent.
     pub renewals: AtomicU64,
@@ -54,15 +54,15 @@ pub struct Counters {
     pub told: AtomicU64,
     /// Grants received.
     pub grants: AtomicU64,
-    /// Links that ended without this side's doing.
+    /// Links that broke or that the node closed.
     pub lost: AtomicU64,
-    /// Tries that did not get as far as a welcome.
+    /// Failed connection attempts.
     pub refused: AtomicU64,
     /// Start orders received.
     pub starts: AtomicU64,
     /// Moves to another node that ended with an answered renewal there.
     pub moved: AtomicU64,
-    /// Those moves.
+    /// The timings of those moves.
     pub moves: Mutex<Vec<Moved>>,
 }
 
@@ -84,14 +84,14 @@ impl std::fmt::Debug for Counters {
 /// One move to another node.
 #[derive(Clone, Copy, Debug)]
 pub struct Moved {
-    /// From the request to the answered renewal.
+    /// The time from the order to move until the new node answered a renewal.
     pub whole: Duration,
-    /// From the last dial to the QUIC connection.
+    /// The duration of the last QUIC handshake.
     pub handshake: Duration,
 }
 
 impl Counters {
-    /// The value of one.
+    /// Reads a counter.
     #[must_use]
     pub fn read(counter: &AtomicU64) -> u64 {
         counter.load(Ordering::Acquire)
@@ -102,19 +102,19 @@ impl Counters {
     }
 }
 
-/// What all agents of a swarm are told.
+/// Settings that apply to all agents of a swarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wish {
-    /// Node to be linked to, as a position; `None` = the own one, agents spread evenly.
+    /// The index of the node to connect to. `None` spreads the agents evenly over the nodes.
     pub node: Option<usize>,
-    /// Whether agents without runners pause as their grants allow. Those of the first release do not.
+    /// Whether agents without runners renew less often when their grants allow it. Agents of the first release do not.
     pub pauses: bool,
 }
 
 /// Running agents; they end when it is dropped.
 #[derive(Debug)]
 pub struct Swarm {
-    /// What they saw.
+    /// The agents' counters.
     pub counters: Arc<Counters>,
     agents: usize,
     wish: watch::Sender<Wish>,
@@ -161,7 +161,7 @@ impl Swarm {
         Ok(swarm)
     }
 
-    /// Tells all of them something else.
+    /// Changes the settings of all agents.
     pub fn wish(&self, wish: Wish) {
         self.wish.send_replace(wish);
     }

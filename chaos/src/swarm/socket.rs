@@ -1,4 +1,4 @@
-//! UDP sockets of simulated agents, with the transport numbers of the real agent.
+//! Creates the UDP sockets and QUIC configuration of simulated agents, with the real agent's transport parameters.
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::os::fd::AsFd;
@@ -12,7 +12,7 @@ use quinn::{
 use rustix::net::sockopt;
 use stratavore_certs::{Credentials, tls};
 
-/// Many agents share one socket, whereas each real agent has its own.
+/// The socket buffers are large because many simulated agents share one socket.
 const BUFFER_BYTES: usize = 8 << 20;
 
 /// As the real agent's, see `agent/src/link/dial.rs`.
@@ -23,7 +23,7 @@ const MTU_MAX: u16 = 1452;
 const MTU_STEP: u16 = 126;
 const STREAMS_MAX: u32 = 64;
 
-/// A socket of its own.
+/// Creates a QUIC endpoint on a new socket.
 ///
 /// # Errors
 /// None can be had.
@@ -37,7 +37,7 @@ pub fn endpoint() -> std::io::Result<Endpoint> {
     Endpoint::new(EndpointConfig::default(), None, socket, Arc::new(TokioRuntime))
 }
 
-/// How one host dials.
+/// Builds the QUIC client configuration of one host.
 ///
 /// # Errors
 /// The credentials are of no use for it.

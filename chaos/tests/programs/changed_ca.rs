@@ -1,5 +1,5 @@
-//! A removed node keeps the key of the cluster's CA forever, since it is in its log. Tests that shortly after the removal anything that
-//! key certifies is worthless, and the cluster's members have noticed nothing.
+//! Tests the change of the cluster's CA after a node is removed. The removed node still has the old CA key in its log,
+//! so certificates signed with that key must soon be refused, without disturbing the remaining members.
 
 use std::fs;
 use std::path::Path;
@@ -44,7 +44,7 @@ fn forged(ca: &Ca, identity: &str) -> Credentials {
     Credentials::new(ca.certificate_der(), &certificate, key).expect("credentials")
 }
 
-/// Every port that asks for a certificate gets rid of each of them.
+/// Checks that every port that requires a certificate refuses the credentials `who`.
 async fn is_refused_everywhere(farm: &LocalFarm, who: &Credentials) {
     let ports = farm.ports();
     for port in [ports.grpc, ports.raft] {

@@ -1,5 +1,5 @@
-//! P4: clocks an hour apart. The cluster's time follows the voters' median, whoever leads; a single wrong clock drives it
-//! ahead, and an administrator can lower it again.
+//! Tests nodes whose clocks differ by an hour (rule P4 in docs/protocol.md). The cluster's time follows the voters'
+//! median, whichever node leads. If a wrong clock has driven that time ahead, an administrator can lower it again.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

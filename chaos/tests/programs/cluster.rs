@@ -1,4 +1,4 @@
-//! Several nodes and agents as one cluster: what `cluster status` says, whoever is asked, and what the admin commands do.
+//! Tests `cluster status` through each node, and the administrative commands, on a cluster of several nodes and agents.
 
 use stratavore_chaos::eventually::{SOON, eventually};
 use stratavore_chaos::farm::{LocalFarm, Plan};

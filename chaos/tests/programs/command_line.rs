@@ -1,4 +1,4 @@
-//! Output formats, completion and manual pages, read by programs that are not ours.
+//! Tests the CLI's output formats, shell completion and manual pages by passing them to third-party programs.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use crate::roles::words;
 
 const HOSTILE: &str = "=1+1,\"x\": #\x1b]0;owned\x07\u{9b}2J\u{85}\u{202e}\r\n- second line";
 
-/// What Python makes of `text` by this expression over the file `f`.
+/// Evaluates a Python expression in which `f` is a file that contains `text`, and returns the result.
 fn read_by_python(farm: &LocalFarm, text: &str, expression: &str) -> Value {
     let file = farm.path("printed");
     std::fs::write(&file, text).unwrap();

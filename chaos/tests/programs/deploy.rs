@@ -1,4 +1,4 @@
-//! What is in `deploy/` works: units, example configurations, recording rules, scripts.
+//! Tests the files in `deploy/`: systemd units, example configurations, Prometheus rules and scripts.
 
 use std::fs;
 use std::path::{Path, PathBuf};

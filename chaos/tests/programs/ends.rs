@@ -1,4 +1,5 @@
-//! Tests what follows a runner's end, with the real programs: restartable work that neither its command nor a person ended is resumed.
+//! Tests that a restartable runner starts again when an outage, a shutdown or a drain ended it, rather than its command
+//! or a user. The hold is how long such a runner may live without contact with the cluster.
 
 use std::fs;
 use std::time::Duration;

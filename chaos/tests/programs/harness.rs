@@ -84,7 +84,7 @@ fn numbered_lines_arrive_whole() {
     assert_whole(&lines.raw());
 }
 
-/// The comparison that judges attach: the same program on our terminal and in tmux must already agree without us.
+/// Checks that a program looks the same in the harness's terminal and in tmux, which the tests of `attach` rely on.
 fn agrees_with_tmux(command: &[&str], keys: &[&[u8]], settled: &str) {
     let home = tempfile::tempdir().expect("a directory");
     let Some(reference) = Tmux::start(home.path(), "xterm-256color", command, 33, 101) else {

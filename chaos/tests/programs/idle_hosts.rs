@@ -1,4 +1,5 @@
-//! Hosts without runners renew rarely (P5), like those of a large cluster, and work as well as any other.
+//! Tests that hosts without runners renew their leases less often (rule P5 in docs/protocol.md), yet still accept work
+//! and are noticed when they die.
 
 use serde_json::Value;
 use stratavore_chaos::eventually::{SOON, eventually};

@@ -1,4 +1,5 @@
-//! Survival 4: joining. A second person logs in; bad tokens are refused with the reason; a removed host is cut at once.
+//! Tests joining and logging in: a second user logs in, bad tokens are refused with a reason, and a removed host is
+//! disconnected at once.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Survival 2: after `kill` no process of a runner's tree remains, whatever it did to get away.
+//! Tests that `kill` ends every process of a runner, including those that daemonise or ignore signals.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A node that is up before its network: it waits for its address, and no person has to start it again.
+//! Tests that a node which starts before its network address exists waits for the address.
 
 use std::path::Path;
 

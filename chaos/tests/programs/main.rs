@@ -1,5 +1,5 @@
-//! Tests of the real programs from outside, all in one test program: a new one is a new file and a line here. Each runs in a
-//! process of its own and starts what it needs.
+//! The single test binary for black-box tests of the real programs. To add a test file, declare its module here. Each
+//! test runs in its own process and starts its own cluster.
 
 #![allow(clippy::unwrap_used, reason = "the lint's exemption for tests misses what they share")]
 

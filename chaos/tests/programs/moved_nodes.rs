@@ -1,5 +1,5 @@
-//! P21: nodes that come up at other addresses than the cluster knows, several at once. They find each other again, and the
-//! cluster knows the new addresses.
+//! Tests that nodes which restart at new addresses, several at once, find each other again and record the new addresses
+//! (rule P21 in docs/protocol.md).
 
 use stratavore_chaos::eventually::{SOON, eventually};
 use stratavore_chaos::farm::{LocalFarm, Plan};

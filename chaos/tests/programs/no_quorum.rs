@@ -1,4 +1,5 @@
-//! Most nodes are gone, and client, node and host still reach each other: people go on working in their terminals.
+//! Tests that attached terminals keep working when the cluster has lost its quorum but client, node and host can still
+//! reach each other.
 
 use rustix::process::Signal;
 use stratavore_chaos::eventually::{SOON, eventually_true};

@@ -1,4 +1,5 @@
-//! Survival 3: `kill -9` of the node and of everything. What was acknowledged is there; runners live through the node's death.
+//! Tests `kill -9` of the node and of all processes. Acknowledged changes must be kept, and runners must survive the
+//! node's death.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -26,7 +27,7 @@ fn names(items: &[Value]) -> BTreeSet<String> {
     items.iter().map(|i| text(i, "name")).collect()
 }
 
-/// Everything a client was told is done.
+/// The changes that the cluster has acknowledged to the client.
 #[derive(Default)]
 struct Acknowledged {
     projects: BTreeSet<String>,

@@ -1,4 +1,5 @@
-//! A node's directory is rolled back by several launches. Its hosts have seen newer state, so the node reports the problem and the fix.
+//! Tests a node whose data directory was rolled back by several launches. Its hosts have seen newer state, so the node
+//! must report the problem and the fix.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! The web page in a real browser. The steps and most assertions are in `node/ui/test`.
+//! Tests the web page in a real browser. The steps and most assertions are in `node/ui/test`.
 
 use serde_json::{Value, json};
 use stratavore_chaos::eventually::{SOON, eventually};

@@ -1,4 +1,4 @@
-//! Resources, taints, conditions, spread and dry runs, with the real programs.
+//! Tests how resources, taints, conditions and spreading choose a runner's host, and that dry runs predict the choice.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

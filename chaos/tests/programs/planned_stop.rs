@@ -1,5 +1,6 @@
-//! P13: a planned stop of the last nodes switches maintenance on automatically, so that no runner with a finite hold ends while they are
-//! down, and the first stable quorum switches it off. If no runner would end, the stop does not wait.
+//! Tests a planned stop of the last nodes (rule P13 in docs/protocol.md). Some runners have a hold, a limit on how long
+//! they may live without contact with the cluster. The stop switches on maintenance mode, which extends those holds, and
+//! the first stable quorum switches it off. If no runner would end, the stop does not wait.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Priorities, batches, files of launches, schedules and run times, with the real programs.
+//! Tests priorities, batches, launch files, schedules and run-time limits.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Quotas, `.stratavore.yaml`, limits of a launch and a project's time zone, with the real programs.
+//! Tests quotas, `.stratavore.yaml`, the limits of a launch and a project's time zone.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Survival 6: the same `--request-id` twice is one runner, whatever dies between.
+//! Tests that repeating a launch with the same `--request-id` creates only one runner, even if the node dies in between.
 
 use serde_json::Value;
 use stratavore_chaos::farm::{LocalFarm, text};

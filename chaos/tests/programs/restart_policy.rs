@@ -57,7 +57,7 @@ fn later_failures_restart(farm: &LocalFarm) {
     farm.await_runner_that(&other, "to fail a second time", |r| r["restart_attempts"].as_u64() >= Some(2));
 }
 
-/// Looks at a runner while it waits for its third restart; false when that was over before all was seen.
+/// Checks a runner while it waits for its third restart. Returns false if the wait ended before all checks were made.
 fn is_seen_waiting(farm: &LocalFarm, runner: &str) -> bool {
     let waits = |r: &Value| r["state"] == "pending" && r["restart_attempts"] == 3;
     let seen = |r: &Value| waits(r) || r["state"] == "failed";

@@ -28,7 +28,7 @@ pub(super) fn raise_file_limit() {
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum }).ok();
 }
 
-/// Connections that say nothing, and come again when they are closed.
+/// Connections that send nothing, and reconnect when the node closes them.
 struct Silent {
     ended: Arc<AtomicBool>,
     /// At the port that has fewest.

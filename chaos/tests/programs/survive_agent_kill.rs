@@ -1,5 +1,5 @@
-//! Survival 1: `kill -9` of the agent under output. The runner lives, a restarted agent adopts it, attached clients go on
-//! without a lost or doubled byte, and the exit status arrives.
+//! Tests `kill -9` of the agent while a runner writes output. The runner survives, the restarted agent adopts it,
+//! attached clients lose and duplicate no byte, and the exit status arrives.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -43,7 +43,7 @@ impl Flood {
         self.allow(LEAD);
     }
 
-    /// Lets it write so many lines in all.
+    /// Allows the runner to write `lines` lines in total.
     fn allow(&self, lines: usize) {
         let next = self.go.with_extension("next");
         File::create(&next).and_then(|file| file.set_len(lines as u64)).expect("note the lines");

@@ -1,10 +1,10 @@
-//! Survival 2 of the cluster: `kill -9` of all nodes. After their restart all acknowledged state is there, the runners
-//! never stopped, and the agents came back by themselves.
+//! Tests `kill -9` of all nodes. After their restart all acknowledged state is present, the runners have never stopped,
+//! and the agents have reconnected on their own.
 
 use stratavore_chaos::farm::{Flood, Plan, text};
 use stratavore_chaos::processes::is_alive;
 
-/// A tenth of a second shows, and minutes of it stay in the log.
+/// Fast enough to reveal a gap of a tenth of a second, and slow enough that minutes of output fit in the log.
 const LINES_PER_SECOND: u32 = 2_000;
 
 #[test]

@@ -1,5 +1,6 @@
-//! Survival 10 of the cluster: rows of one node's state are altered on its disk. The digest comparison detects it (P24); the node is
-//! quarantined and serves nothing while it keeps replicating the log and voting, copies another node's state, and serves again.
+//! Tests a node whose state rows were altered on disk. Comparing digests with the other nodes detects this (rule P24 in
+//! docs/protocol.md). The node is then quarantined: it still replicates the log and votes, but serves nothing until it
+//! has copied another node's state.
 
 use std::path::PathBuf;
 
@@ -122,7 +123,7 @@ fn is_shown_and_serves_nothing(farm: &LocalFarm, bad: usize, healthy: usize) {
     assert!(paths.iter().all(|project| !text(project, "path").contains("altered")), "{paths:?}");
 }
 
-/// History has it, in order.
+/// Checks that the event log reports the incident in order.
 fn is_told(farm: &LocalFarm, bad_id: &str) {
     eventually("the events", SOON, || {
         let start = format!("node {bad_id}: ");

@@ -1,5 +1,5 @@
-//! Survival 4 of the cluster: a gateway is cut off from the other nodes but not from its agents. Its agents move to another
-//! node (P17), and no runner dies, is lost, or is started a second time.
+//! Tests a gateway (the node that an agent is connected to) that is cut off from the other nodes but not from its
+//! agents. The agents move to another node (rule P17 in docs/protocol.md), and no runner dies, is lost or starts twice.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,8 @@ const CUT_FOR: Duration = Duration::from_secs(60);
 /// Enough to see the gap if there were one.
 const LINES_PER_SECOND: u32 = 2_000;
 
-/// Another node than the host's gateway leads, so that the cut ends nothing but the gateway's own contact.
+/// Makes sure that the host's gateway is not the leader, so that the cut causes no election. Returns the gateway's
+/// index.
 fn gateway_that_does_not_lead(farm: &LocalFarm) -> usize {
     let gateway = farm.gateway(HOST);
     if farm.leader() == gateway {

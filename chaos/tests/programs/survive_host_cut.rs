@@ -1,7 +1,8 @@
-//! Survival 3 of the cluster: a host is cut off for longer than lease and hold. Its `stop` runners are dead by their deadline, even with
-//! the agent killed and a shim stopped; only then are they replaced, under higher epochs. Its `keep` runner is shown as lost and is back
-//! after healing. Two incarnations never run at the same instant: each holds a lock on one file while it runs, and the processes are
-//! scanned every 50 ms.
+//! Tests a host that is cut off for longer than its lease plus the hold, the time that a runner with `--on-disconnect
+//! stop` may live without contact. Such runners must be dead by their deadline, even if the agent is killed and a shim
+//! (the process that owns a runner's terminal) is frozen, and only then may they be replaced. A `keep` runner is shown
+//! as lost and recovers when the network returns. To detect two simultaneous instances, each runner holds a file lock,
+//! and the test scans the processes every 50 ms.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,7 +21,7 @@ const LEASE: Lease = Lease { ttl_ms: 6_000, renew_ms: 1_000, kill_grace_ms: 3_00
 /// In the long form: so long that everything that could give up has done so.
 const CUT_FOR: Duration = Duration::from_secs(120);
 
-/// From one look at the processes to the next.
+/// The interval between process scans.
 const SCAN_EVERY: Duration = Duration::from_millis(50);
 
 /// A lock held by one incarnation at a time; a violation is recorded.
@@ -69,7 +70,7 @@ fn shim_of(farm: &LocalFarm, runner: &str) -> i32 {
     facts["pid"].as_i64().and_then(|pid| i32::try_from(pid).ok()).expect("a pid")
 }
 
-/// Looks at all processes until told to stop; the words that two processes had at one instant.
+/// Scans all processes until `enough` is set, and returns the words that two processes had at the same time.
 fn scan(words: &[String], enough: &AtomicBool) -> Vec<String> {
     let mut doubled = Vec::new();
     while !enough.load(Ordering::Acquire) {

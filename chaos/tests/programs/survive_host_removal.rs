@@ -1,5 +1,5 @@
-//! Survival 7 of the cluster: a removed host. Its connections are closed at once, on whatever node they are; its certificate
-//! is refused by every node; what it goes on to report has no effect.
+//! Tests the removal of a host. Its connections are closed at once on every node, every node refuses its certificate,
+//! and its later reports have no effect.
 
 use stratavore_chaos::eventually::{SOON, eventually_true};
 use stratavore_chaos::farm::{Lease, Plan};

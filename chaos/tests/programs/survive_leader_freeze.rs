@@ -1,12 +1,13 @@
-//! Survival 5 of the cluster: the leader is frozen for 20 s and thawed. The others continue under a new term. When it is back it commits
-//! nothing from its old term, and its late grants move no deadline: each replaceable runner keeps running, as a single instance.
+//! Tests a leader that is frozen for 20 s while the other nodes elect a new one. After it resumes, it must commit
+//! nothing from its old term, and its delayed lease renewals must not move any deadline. Each replaceable runner keeps
+//! running as a single instance.
 
 use std::time::{Duration, Instant};
 
 use stratavore_chaos::farm::{Flood, Plan, text};
 use stratavore_chaos::survival;
 
-/// As the promise says; longer than the default lease. And in the long form, longer than anything that waits.
+/// The freeze in the short and the long form of the test. Both exceed the default lease.
 const FROZEN_FOR: [Duration; 2] = [Duration::from_secs(20), Duration::from_secs(50)];
 
 /// In the short form and in the long one.

@@ -1,6 +1,6 @@
-//! Survival 1 of the cluster: `kill -9` of the leader while a runner writes numbered lines and clients are attached, one
-//! through the leader, one through another node. Same child, no line lost or doubled, and the next launch is accepted
-//! without anybody doing anything.
+//! Tests `kill -9` of the leader while a runner writes numbered lines to two attached clients, one on the leader and one
+//! on another node. The runner's process survives, no line is lost or duplicated, and the next launch succeeds without
+//! manual action.
 
 use std::time::{Duration, Instant};
 

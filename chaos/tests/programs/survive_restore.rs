@@ -1,6 +1,6 @@
-//! Survival 9 of the cluster: every node is lost, and an older backup is restored while agents run newer work. Nothing is killed,
-//! nothing runs twice, runners that the backup does not know are listed as orphaned, and runners that are waiting in the backup are
-//! placed only when every host has listed its runners. Also tests the other recovery: one node of three continues alone.
+//! Tests restoring an older backup after all nodes are lost, while agents still run newer work. No runner is killed or
+//! runs twice. Runners that the backup lacks are listed as orphaned, and runners queued in the backup are placed only
+//! after every host has reported its runners. Also tests the recovery in which one node of three continues alone.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,5 +1,6 @@
-//! P1: a second incarnation is founded next to a serving cluster, by a node that was only cut off or from a backup. The old members keep
-//! their quorum, their hosts and all runners there; and an unnecessary recovery is refused.
+//! Tests a restore or forced recovery, which creates a new "incarnation" of the cluster, while the original is still
+//! serving (rule P1 in docs/protocol.md). The original keeps its quorum, hosts and runners, and an unnecessary recovery
+//! is refused.
 
 use std::fs;
 use std::path::PathBuf;

@@ -1,5 +1,5 @@
-//! Survival 6 of the cluster: one join token used by fifty hosts at once, through three nodes, while the leader is killed.
-//! Exactly one joins.
+//! Tests that exactly one host joins when fifty use the same token at once, through three nodes, while the leader is
+//! killed.
 
 use std::process::{Child, Stdio};
 

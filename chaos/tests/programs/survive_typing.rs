@@ -1,5 +1,5 @@
-//! Typed text survives the death of the agent and of the node that is its gateway, and arrives once: what a person types,
-//! what is pasted, what comes through a pipe, and what `send` types.
+//! Tests that input reaches a runner exactly once when its agent, or the node that the agent is connected to, dies. The
+//! input is typed, pasted, piped or given to `send`.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -33,7 +33,7 @@ pub(crate) fn number(text: &str) -> Option<usize> {
     text.strip_prefix("line ")?.strip_suffix(" of what was typed")?.parse().ok()
 }
 
-/// A runner that writes down what it is given.
+/// Starts a runner that copies its input to a file, and returns its id and the file.
 pub(crate) fn copying(farm: &LocalFarm, flags: &[&str], prepare: &str) -> (String, PathBuf) {
     farm.project("demo");
     let file = farm.path("typed.txt");
@@ -65,7 +65,7 @@ fn ends_with_all(farm: &LocalFarm, (runner, file, mut client): (String, PathBuf,
     has_all(&file, lines);
 }
 
-/// Somebody who types one line after the other.
+/// A thread that keeps typing numbered lines.
 pub(crate) struct Typist {
     client: Arc<Terminal>,
     typed: Arc<AtomicUsize>,
@@ -95,7 +95,7 @@ impl Typist {
         });
     }
 
-    /// How many lines there were, and the terminal.
+    /// Stops typing, and returns the number of typed lines and the terminal.
     pub(crate) fn stop(self) -> (usize, Terminal) {
         self.over.store(true, Ordering::Release);
         self.hands.join().expect("the typist");

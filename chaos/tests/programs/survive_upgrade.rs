@@ -1,6 +1,6 @@
-//! Survival 10 of the cluster: a cluster of the first release is upgraded to today's, node by node and agent by agent, while people work
-//! with the old command line. No runner ends, no command fails, no line of output is lost, every node has the same state at every step,
-//! and until `cluster finalize` each step can be rolled back.
+//! Tests a rolling upgrade from the first release to the current one, while a user works with the old CLI. No runner
+//! ends, no command fails, no output is lost, and all nodes have the same state at every step. Each step can be rolled
+//! back until `cluster finalize`.
 
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,7 +18,7 @@ use crate::survive_typing::{Typist, copying, line, number};
 
 const LINES_PER_SECOND: u32 = 500;
 
-/// Between two days of work.
+/// The pause between two rounds of the user's commands.
 const EVENING: Duration = Duration::from_millis(50);
 
 /// A user who works with one release's command line, whatever happens to the farm meanwhile.
@@ -55,7 +55,7 @@ impl Person {
         Some(text(&ran.items("RunnerList")[0], "id"))
     }
 
-    /// What people do all day.
+    /// Runs one round of everyday commands.
     fn works(&mut self) {
         let (short, long) = (self.launches(&["echo", "it is said"]), self.launches(&["sleep", "1000000"]));
         if let Some(short) = short {
@@ -132,7 +132,7 @@ fn beside(person: &mut Person, changes: impl FnOnce(&Mutex<()>)) {
     });
 }
 
-/// Every node has applied the same, and nobody has found a difference.
+/// Waits until all nodes have the same state, and checks that none has reported a difference.
 #[track_caller]
 fn agree(farm: &LocalFarm, at_work: &Mutex<()>) {
     let _quiet = at_work.lock().unwrap_or_else(PoisonError::into_inner);

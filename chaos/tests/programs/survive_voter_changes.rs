@@ -1,5 +1,5 @@
-//! Survival 8 of the cluster: voters are added, removed and replaced by one with an empty disk, and one is down for longer than the log
-//! is kept, while launches continue. Everything acknowledged is there at the end, and every launch ran once.
+//! Tests membership changes during continuous launches: voters are added, removed and replaced by one with an empty
+//! disk, and one is down for longer than the log is kept. No acknowledged change is lost, and every launch runs once.
 
 use stratavore_chaos::eventually::{SOON, eventually};
 use stratavore_chaos::farm::{LocalFarm, Plan};

@@ -1,6 +1,6 @@
-//! Survival 7: the same tests under an ordinary user. When run as root, this test program is copied to a place that user can read, and
-//! tests are run again there: those of behaviour that differs without root's rights, and in the long form whole modules. When run as an
-//! ordinary user it has nothing to add.
+//! Repeats tests as an unprivileged user. When run as root, it copies this test program to a place that user can read
+//! and runs the tests whose behaviour differs without root, or whole modules in a long test run. When not run as root,
+//! it has nothing to add.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -15,7 +15,8 @@ use stratavore_chaos::survival::{self, ROUNDS_VARIABLE};
 
 /// An ordinary user that every system has.
 const USER: &str = "nobody";
-/// What differs: the fence around a runner's processes, and with it how they are found, ended and adopted.
+/// The tests that differ without root, because the agent then contains, finds and kills a runner's processes
+/// differently.
 const DIFFERENT: [&str; 7] = [
     "first_week::local::",
     "kill_tree::",

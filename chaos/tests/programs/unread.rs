@@ -57,7 +57,7 @@ fn term(farm: &LocalFarm) -> Option<u64> {
     nodes.iter().filter_map(|(_, node)| node["term"].as_u64()).max()
 }
 
-/// What is left of the lease only ever grows by a renewal.
+/// Checks that the host renews its lease, which is the only way that the remaining time can grow.
 fn is_renewed(farm: &LocalFarm) {
     let mut before = i64::MAX;
     eventually("a renewal", SOON, || {

@@ -1,4 +1,5 @@
-//! P4: a wrong clock on any one machine causes no refusals, and a cluster whose time is days ahead can be repaired.
+//! Tests that a wrong clock on any one machine causes no refusals, and that a cluster whose time is days ahead can be
+//! repaired (rule P4 in docs/protocol.md).
 
 use stratavore_chaos::eventually::{SOON, eventually};
 use stratavore_chaos::farm::{LocalFarm, Plan};

@@ -1,11 +1,11 @@
-//! Launches with history and without, in turns.
+//! Compares launch latency with and without history, which is the export of events to Postgres and RabbitMQ.
 
 use crate::bench::Figure;
 use crate::bench::launch::{farm_with, through};
 use crate::bench::samples::Samples;
 use crate::services::{Consumer, Postgres, Rabbitmq};
 
-/// Turns of each side, so that what disturbs the machine disturbs both.
+/// The two clusters take this many turns each, so that noise on the machine affects both.
 const TURNS: usize = 4;
 
 /// From the request to the command's first instruction, with and without events going to Postgres and RabbitMQ.

@@ -1,4 +1,5 @@
-//! Makes events: runners that wait for a host, two events each, and no process.
+//! Generates events for the history benchmarks by launching runners in a cluster without hosts. Each runner produces two
+//! events and never starts a process.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +19,7 @@ pub(super) const EVENTS_PER_RUNNER: u32 = 2;
 /// After a server outage the node reconnects within seconds, and the backlog takes seconds.
 const WITHIN: Duration = Duration::from_secs(180);
 
-/// One node without hosts, configured so.
+/// Starts one node without hosts, with `sections` added to its configuration.
 pub(super) fn farm(runtime: &Runtime, sections: &[String]) -> (LocalFarm, Channel) {
     let plan = sections.iter().fold(Plan::default().agents(0), |plan, section| plan.configured(section));
     let farm = plan.start();
@@ -30,12 +31,12 @@ pub(super) fn farm(runtime: &Runtime, sections: &[String]) -> (LocalFarm, Channe
     (farm, channel)
 }
 
-/// As many events as that, as fast as they are committed.
+/// Generates `events` events as fast as the cluster commits them.
 pub(super) fn make_events(runtime: &Runtime, channel: &Channel, events: u32) {
     runtime.block_on(launch::submit(channel, events / EVENTS_PER_RUNNER, 500));
 }
 
-/// So many events a second for so long, evenly, in requests of ten runners.
+/// Generates events at a steady rate for `seconds`, in requests of ten runners.
 pub(super) fn events_at_rate(runtime: &Runtime, channel: &Channel, per_second: u32, seconds: u64) {
     const RUNNERS: u32 = 10;
     let period = Duration::from_secs(1) / (per_second / (RUNNERS * EVENTS_PER_RUNNER));
@@ -55,12 +56,12 @@ pub(super) fn events_at_rate(runtime: &Runtime, channel: &Channel, per_second: u
     });
 }
 
-/// A metric's value; nothing is running as long as the metric is absent.
+/// Returns a metric's value, or 0 while the node does not report it.
 pub(super) fn metric(farm: &LocalFarm, name: &str) -> f64 {
     farm.metric(0, name).unwrap_or(0.0)
 }
 
-/// How many a second a counter of the node goes up, from its first step until it has gone up by `count`.
+/// Measures the growth per second of a counter, from its first increase until it has grown by `count`.
 pub(super) fn rate_of(farm: &LocalFarm, name: &str, count: u32) -> f64 {
     let before = metric(farm, name);
     let (began, first) = eventually("the first of them", WITHIN, || {

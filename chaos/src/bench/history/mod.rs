@@ -1,4 +1,4 @@
-//! Benchmarks history against the bare servers, on the same Postgres and RabbitMQ in the same run.
+//! Benchmarks history, the export of events to Postgres and RabbitMQ, against minimal clients of the same servers.
 
 mod latency;
 mod load;
@@ -7,7 +7,7 @@ mod relay;
 
 use crate::bench::{Effort, Figure};
 
-/// Events into Postgres: how many a second, and how late.
+/// Measures the throughput and latency of writing events to Postgres.
 #[must_use]
 pub fn projection(effort: Effort) -> Vec<Figure> {
     let mut figures = projection::rate(effort);
@@ -15,7 +15,7 @@ pub fn projection(effort: Effort) -> Vec<Figure> {
     figures
 }
 
-/// Messages to the broker: how many a second, and how late.
+/// Measures the throughput and latency of publishing events to RabbitMQ.
 #[must_use]
 pub fn relay(effort: Effort) -> Vec<Figure> {
     let mut figures = relay::rate(effort);

@@ -1,4 +1,4 @@
-//! Benchmarks writing events to Postgres, compared with the same rows written by a plain loop of transactions.
+//! Benchmarks the projection, which copies events into Postgres, against a plain loop that inserts similar rows.
 
 use std::time::Instant;
 
@@ -11,16 +11,17 @@ use crate::bench::{Effort, Figure};
 use crate::eventually::{SOON, eventually_true};
 use crate::services::{DATABASE, PASSWORD, Postgres, USER};
 
-/// Rows of one transaction, on both sides.
+/// Rows per transaction, in both the projection and the plain loop.
 const BATCH: u32 = 1_000;
 
-/// A second or two of work at the aim.
+/// Enough events for a second or two of work at the target rate.
 const EVENTS: u64 = 100_000;
 
-/// The rate at which lag is looked at.
+/// The event rate during the lag measurement.
 const EVENTS_PER_SECOND: u32 = 5_000;
 
-/// A broker that is configured and not there: its messages are written with the events.
+/// Configures an unreachable broker, so that the node also writes an outbox row (a message awaiting delivery) for each
+/// event.
 const OUTBOX: &str = "messaging:\n  rabbitmq:\n    host: 127.0.0.1\n    port: 1\n";
 
 const PROJECTED: &str = "stratavore_projected_events_total";
@@ -86,7 +87,7 @@ async fn bare(postgres: &Postgres, events: u32) -> Result<f64, sqlx::Error> {
     Ok(f64::from(events) / began.elapsed().as_secs_f64())
 }
 
-/// From an event's own time to the commit that has it in Postgres, by the clock of the one machine.
+/// Measures the time from an event's timestamp to its commit in Postgres. Both times come from this machine's clock.
 pub(super) fn lag(effort: Effort) -> Vec<Figure> {
     let runtime = runtime();
     let postgres = Postgres::start();
@@ -95,7 +96,7 @@ pub(super) fn lag(effort: Effort) -> Vec<Figure> {
     load::events_at_rate(&runtime, &channel, EVENTS_PER_SECOND, seconds);
     let made = f64::from(EVENTS_PER_SECOND) * seconds as f64 * 0.9;
     eventually_true("the events to be there", SOON, || load::metric(&farm, PROJECTED) >= made);
-    // The first second pays for connections and cold pages.
+    // The first second is excluded, because it includes connecting and cold caches.
     let lags = |share: f64| {
         let sql = format!(
             "SELECT round((percentile_cont({share}) WITHIN GROUP (ORDER BY extract(epoch FROM \

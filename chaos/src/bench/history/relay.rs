@@ -1,4 +1,5 @@
-//! Benchmarks sending messages to the broker, compared with a publisher that does nothing else.
+//! Benchmarks the relay, which publishes events from the outbox table in Postgres to RabbitMQ, against a minimal
+//! publisher.
 
 use std::time::Instant;
 
@@ -14,16 +15,16 @@ use crate::eventually::{SOON, eventually_true};
 use crate::services::consumer::EXCHANGE;
 use crate::services::{Consumer, PASSWORD, Postgres, Rabbitmq, USER};
 
-/// Messages; half as many runners, which is more than 2,000.
+/// The number of messages in a short run. Each launched runner produces two.
 const MESSAGES: u64 = 50_000;
 
-/// Unconfirmed messages of the bare publisher.
+/// The most unconfirmed messages that the minimal publisher has at a time.
 const IN_FLIGHT: usize = 1_000;
 
 /// Bytes of a message about a launch.
 const BODY_BYTES: usize = 230;
 
-/// The rate at which lateness is looked at.
+/// The event rate during the latency measurement.
 const EVENTS_PER_SECOND: u32 = 1_000;
 
 const CONFIRMED: &str = "stratavore_outbox_published_total{result=\"confirmed\"}";
@@ -82,7 +83,7 @@ async fn bare(broker: &Rabbitmq, messages: u32) -> lapin::Result<f64> {
     Ok(f64::from(messages) / began.elapsed().as_secs_f64())
 }
 
-/// From an event's own time to its confirm and to its consumer.
+/// Measures the time from an event's timestamp until the broker confirms it, and until a consumer receives it.
 pub(super) fn lateness(effort: Effort) -> Vec<Figure> {
     let runtime = runtime();
     let (postgres, broker) = (Postgres::start(), Rabbitmq::start());
@@ -101,7 +102,7 @@ pub(super) fn lateness(effort: Effort) -> Vec<Figure> {
     ]
 }
 
-/// From the node's histogram, evenly within a bucket.
+/// Estimates the 99th percentile in milliseconds from the node's histogram, interpolating linearly within a bucket.
 fn confirm_p99(farm: &crate::farm::LocalFarm) -> f64 {
     const BOUNDS: [&str; 9] = ["0.005", "0.01", "0.025", "0.05", "0.1", "0.25", "0.5", "1", "5"];
     let name = "stratavore_outbox_confirm_seconds";

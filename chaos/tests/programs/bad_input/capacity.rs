@@ -1,4 +1,4 @@
-//! Quota and capacity: queued with a reason, never an error, unless the caller asked for one.
+//! Tests that a launch beyond a quota or the hosts' capacity is queued with a reason, and fails only with `--no-queue`.
 
 use std::time::Duration;
 

@@ -21,7 +21,7 @@ const HTTP2: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Larger than any message the API takes.
 const OVERSIZED_BYTES: usize = 16 * 1024 * 1024;
 
-/// The node serves and starts runners as if nothing had been.
+/// Checks that the node still serves requests and starts runners.
 #[track_caller]
 fn unharmed(farm: &mut LocalFarm) {
     let node = farm.nodes[0].process.as_mut().and_then(stratavore_chaos::spawned::Spawned::ended);

@@ -1,4 +1,5 @@
-//! A full disk under the agent and under the node: clear errors, nothing acknowledged lost, and work goes on when there is room.
+//! Tests a full disk under an agent and under a node. Errors must be clear, acknowledged data must survive, and work
+//! must continue once space is free.
 
 use stratavore_chaos::eventually::{SOON, eventually, eventually_true};
 use stratavore_chaos::farm::{LocalFarm, Plan, text};

@@ -1,4 +1,5 @@
-//! Bad input: each gets a clear error with the next step and the right exit code, and nothing acknowledged is lost.
+//! Tests that bad input gets a clear error with a next step and the right exit code, and that no acknowledged data is
+//! lost.
 
 mod arguments;
 mod capacity;

@@ -1,4 +1,4 @@
-//! What stops a program from starting: its configuration, its ports, its arguments.
+//! Tests the errors of nodes and agents that cannot start because of their configuration, ports or arguments.
 
 use std::fs;
 use std::net::{TcpListener, UdpSocket};

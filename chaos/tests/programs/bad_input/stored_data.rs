@@ -1,4 +1,4 @@
-//! Damaged, foreign and truncated data: a node refuses to start and names the file and the fix; the intact copy has everything.
+//! Tests that a node with damaged, truncated or another cluster's data refuses to start, and names the file and the fix.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use stratavore_chaos::eventually::{SOON, eventually_true};
 use stratavore_chaos::farm::{LocalFarm, Plan, text};
 use stratavore_chaos::ran::run;
 
-/// Enough work that the log's file has a middle.
+/// Enough projects that a byte in the middle of the log file belongs to a record.
 const PROJECTS: usize = 24;
 /// Exit code of a node whose log ends below what it once acknowledged.
 const BELOW_MARK: i32 = 11;
@@ -65,8 +65,8 @@ fn a_flipped_bit_in_the_log_stops_the_start_and_names_file_and_way_out() {
     assert_eq!(projects(&farm), PROJECTS);
 }
 
-/// Clean stop, a copy of the state, more work, clean stop, and the old state again: what a power loss may leave of a
-/// database that is not synced at every step.
+/// Returns a cluster whose state database is older than its Raft log, as can happen after a power loss. It restores an
+/// earlier copy of the state after more work was done.
 fn with_state_behind_log(more: usize) -> LocalFarm {
     let mut farm = farm_with_work();
     assert!(farm.nodes[0].process.as_mut().expect("a node").stop().success());

@@ -1,4 +1,4 @@
-//! Prices and the bill, and what people get wrong.
+//! Tests price lists, the spending report, and the errors for invalid budgets and prices.
 
 use serde_json::json;
 use stratavore_chaos::farm::Plan;

@@ -1,4 +1,5 @@
-//! Budgets hold.
+//! Tests that budgets limit the spending of agent sessions. Hosts enforce them through grants, which are parts of a
+//! budget that a host may spend without asking.
 
 use stratavore_chaos::farm::{Plan, text};
 use stratavore_chaos::network::Network;

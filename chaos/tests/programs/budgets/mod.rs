@@ -1,4 +1,4 @@
-//! The model proxy, the bill, budgets and the limits of providers, against the stub.
+//! Tests the model proxy, spending reports, budgets and providers' rate limits against a stub of the model APIs.
 
 mod bill;
 mod grants;
@@ -9,7 +9,7 @@ use stratavore_chaos::farm::Plan;
 use stratavore_chaos::ran::Ran;
 use stratavore_chaos::sessions::SessionFarm;
 
-/// With project `web`.
+/// Starts a cluster with the project `web`.
 fn farm(plan: Plan, hosts: usize) -> SessionFarm {
     let farm = SessionFarm::start(plan, hosts);
     farm.repository();

@@ -1,4 +1,4 @@
-//! Tests that the proxy holds the keys and counts usage, whichever process dies.
+//! Tests that the proxy for model requests keeps API keys away from runners and counts usage, whichever process dies.
 
 use rustix::process::Signal;
 use stratavore_chaos::eventually::eventually_true;

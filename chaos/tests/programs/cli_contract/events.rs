@@ -1,4 +1,4 @@
-//! The event log from outside: order, resumption, filters, following.
+//! Tests `stratavore events`: order, resuming from an event, filters and following.
 
 use serde_json::Value;
 use stratavore_chaos::eventually::{SOON, eventually};

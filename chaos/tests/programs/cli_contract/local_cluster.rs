@@ -1,4 +1,4 @@
-//! `up` and `down`: a whole cluster on this machine, and nothing of it afterwards.
+//! Tests that `up` starts a whole cluster on this machine and that `down` leaves no process behind.
 
 use std::fs;
 

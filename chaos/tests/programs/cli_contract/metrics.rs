@@ -1,4 +1,4 @@
-//! `/metrics`, `/healthz`, `/readyz`.
+//! Tests a node's `/metrics`, `/healthz` and `/readyz` pages.
 
 use std::process::{Command, Stdio};
 

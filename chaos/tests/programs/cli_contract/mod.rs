@@ -1,4 +1,4 @@
-//! The command line's contract: shapes, exit codes, and what each command leaves behind.
+//! Tests the documented behaviour of the command line: output formats, exit codes and the effects of each command.
 
 mod events;
 mod local_cluster;

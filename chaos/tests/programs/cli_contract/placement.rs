@@ -1,4 +1,4 @@
-//! Where runners go: labels, slots, hosts, cordon, over two agents on one machine.
+//! Tests how labels, slots, `--host` and cordoning choose a runner's host, with two agents on one machine.
 
 use std::collections::BTreeMap;
 

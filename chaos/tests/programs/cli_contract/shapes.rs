@@ -1,4 +1,4 @@
-//! JSON shapes, tables and help of every command.
+//! Tests the JSON fields, tables and help texts of the commands.
 
 use serde_json::Value;
 use stratavore_chaos::farm::{LocalFarm, Plan, text};

@@ -1,4 +1,5 @@
-//! An editor, played by the ACP SDK, and real agents on the farm.
+//! Tests `stratavore acp`, which connects an editor to agent sessions through the Agent Client Protocol (ACP). The
+//! protocol's SDK acts as the editor.
 
 use serde_json::{Value, json};
 use stratavore_chaos::eventually::eventually;

@@ -1,4 +1,5 @@
-//! `stratavore mcp` and `stratavore acp`, through the protocols' own SDKs (`deploy/clients.sh`) and with bare lines.
+//! Tests `stratavore mcp` (Model Context Protocol) and `stratavore acp` (Agent Client Protocol), both with the
+//! protocols' own SDKs (see `deploy/clients.sh`) and with hand-written JSON-RPC lines.
 
 mod acp;
 mod mcp;

@@ -1,4 +1,4 @@
-//! The other end of a program that speaks JSON-RPC in lines.
+//! A test client for a program that speaks line-delimited JSON-RPC on stdin and stdout.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
@@ -85,7 +85,7 @@ impl Peer {
         self.write(message.to_string().as_bytes());
     }
 
-    /// The next message that fits. Any line that is no JSON-RPC fails the test.
+    /// Waits for the next message that satisfies `fits`. A line that is not JSON-RPC fails the test.
     #[track_caller]
     pub(super) fn until(&mut self, what: &str, fits: impl Fn(&Value) -> bool) -> Value {
         loop {
@@ -112,7 +112,7 @@ impl Peer {
         }
     }
 
-    /// Sends a request; its id.
+    /// Sends a request and returns its id.
     pub(super) fn begin(&mut self, method: &str, params: Value) -> u64 {
         self.sent += 1;
         self.send(Value::from_iter([

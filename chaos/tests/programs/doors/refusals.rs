@@ -1,4 +1,4 @@
-//! Tests the table of roles over both front ends, and input that no client would write.
+//! Tests that `stratavore mcp` and `stratavore acp` enforce roles and reject malformed input.
 
 use serde_json::{Value, json};
 use stratavore_chaos::farm::{LocalFarm, text};

@@ -1,4 +1,5 @@
-//! What a runner can do without a login, and what it cannot.
+//! Tests which requests a process inside a runner may make with the credential in `STRATAVORE_RUNNER_ACCESS`, without a
+//! login.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -16,7 +17,7 @@ use crate::roles::{person, words};
 const VARIABLE: &str = "STRATAVORE_RUNNER_ACCESS";
 const TELL: &str = "echo $STRATAVORE_RUNNER_ACCESS; exec cat";
 
-/// What the present start of a runner has printed of itself.
+/// Returns the credential that the runner's current start has printed.
 fn access(farm: &LocalFarm, runner: &str) -> String {
     eventually("its access", SOON, || {
         Some(farm.cli(&["logs", runner]).stdout).filter(|said| said.ends_with('\n')).ok_or("none")

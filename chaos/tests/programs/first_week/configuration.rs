@@ -1,4 +1,4 @@
-//! `stratavore.yaml` and the variables, as the node reads them.
+//! Tests how a node reads `stratavore.yaml` and its environment variables.
 
 use std::fs;
 

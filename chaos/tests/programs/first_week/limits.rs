@@ -1,4 +1,4 @@
-//! Long commands, many readers, output that nobody takes, a full process table.
+//! Tests resource limits: long commands, many readers, unread output and a full process table.
 
 use std::process::Stdio;
 

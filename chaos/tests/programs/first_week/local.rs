@@ -1,4 +1,4 @@
-//! The cluster of `up`, from one login to the next.
+//! Tests that the local cluster of `stratavore up` can be managed from a later login session.
 
 use std::fs;
 

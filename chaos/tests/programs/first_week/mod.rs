@@ -1,4 +1,5 @@
-//! What a new user meets: files as people save them, typing errors, programs that do not start, other terminals, limits.
+//! Tests situations that a new user meets: differently encoded files, typing errors, programs that do not start, unusual
+//! terminals and resource limits.
 
 mod configuration;
 mod limits;

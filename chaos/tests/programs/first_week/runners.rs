@@ -1,4 +1,4 @@
-//! Commands that do not start, fail or wait; projects that change; who has typed.
+//! Tests commands that do not start, fail or wait, changes to projects, and the auditing of terminal input.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

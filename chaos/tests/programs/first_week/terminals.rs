@@ -1,4 +1,5 @@
-//! The same program directly in a terminal and through `launch`; and our own tables in a small window.
+//! Tests that a program looks the same through `launch` as directly in a terminal, and that the CLI's tables fit a small
+//! window.
 
 use std::fs;
 

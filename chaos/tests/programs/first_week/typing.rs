@@ -1,4 +1,4 @@
-//! Typing errors, and whether the hints that follow them can be trusted.
+//! Tests the CLI's responses to typing errors, and that the commands it suggests work.
 
 use std::ffi::OsStr;
 use std::fs;

@@ -10,7 +10,7 @@ use stratavore_chaos::services::Postgres;
 
 use super::checks::{agrees_in_sql, more_than_is_kept};
 
-/// Exit code of a chain that breaks.
+/// The exit code for a broken hash chain in the audit log.
 const TAMPERED: i32 = 9;
 
 /// Postgres refuses changes of events, but not to its administrator.

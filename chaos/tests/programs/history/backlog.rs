@@ -1,4 +1,5 @@
-//! P26: events that Postgres does not have are bounded by refusing new ones, and are dropped only when a person requests it.
+//! Tests the limit on the backlog of events that have not reached Postgres (rule P26 in docs/protocol.md). At the limit
+//! the cluster refuses launches. It drops events only when a user asks it to.
 
 use serde_json::Value;
 use stratavore_chaos::eventually::{SOON, eventually, eventually_true};
@@ -8,7 +9,7 @@ use stratavore_chaos::services::Postgres;
 
 use super::checks::{agrees_behind, agrees_in_sql};
 
-/// The least that can be configured: some thousand events.
+/// The smallest allowed backlog limit, which holds a few thousand events.
 const SMALL: &str = "history:\n  backlog_bytes_max: 1048576\n";
 
 /// Runners that wait for a host: two events each, and no process.
@@ -16,7 +17,7 @@ fn launch_many(farm: &LocalFarm) -> Ran {
     farm.cli(&["launch", "demo", "--count", "1000", "--detach", "--", "true"])
 }
 
-/// Launches until that is refused; the refusal.
+/// Launches runners until the cluster refuses, and returns the refusal.
 #[track_caller]
 fn fill(farm: &LocalFarm) -> Ran {
     farm.cli(&["hosts", "cordon", "host-0"]).ok();

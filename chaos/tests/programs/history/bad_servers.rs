@@ -1,5 +1,5 @@
-//! Servers that are reachable but not as they should be: each gives a precise message, without the secret, everywhere that an operator
-//! would look, and the cluster keeps running.
+//! Tests misconfigured Postgres and RabbitMQ servers. The cluster must keep running and report each problem precisely,
+//! without revealing the password.
 
 use stratavore_chaos::eventually::{SOON, eventually};
 use stratavore_chaos::farm::{LocalFarm, Plan, text};
@@ -8,7 +8,8 @@ use stratavore_chaos::ran::run;
 use stratavore_chaos::services::rabbitmq::CLOSED;
 use stratavore_chaos::services::{PASSWORD, Postgres, SharedRabbitmq, Vhost};
 
-/// A cluster with this configuration works, and says `message` in its log, `health`, `test` and `--config-check`.
+/// Checks that a cluster with this configuration works, and reports `message` in its log, `health`, `test` and
+/// `--config-check`.
 #[track_caller]
 fn says(sections: &str, component: &str, message: &str) {
     let farm = Plan::default().configured(sections).start();
@@ -72,7 +73,7 @@ const NOTED: &str = "CREATE TABLE _sqlx_migrations (version bigint PRIMARY KEY, 
      installed_on timestamptz NOT NULL DEFAULT now(), success boolean NOT NULL, checksum bytea NOT NULL, \
      execution_time bigint NOT NULL)";
 
-/// As a program that knew only the first migration has left it.
+/// Creates the schema of a program that knew only the first migration.
 fn first_schema(postgres: &Postgres) {
     let first = include_str!("../../../../migrations/0001_history.sql");
     postgres.sql(&format!(

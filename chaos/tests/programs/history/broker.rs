@@ -14,7 +14,7 @@ use super::checks::{
 
 const WAITING: &str = "SELECT count(*) FROM outbox WHERE NOT delivered";
 
-/// So many different messages arrive, all with this key.
+/// Waits for `count` distinct messages, which must all have this routing key.
 #[track_caller]
 fn gets(consumer: &Consumer, count: usize, key: &str) {
     eventually("the messages to arrive", SOON, || {

@@ -1,4 +1,5 @@
-//! The independent checker: the replicated log as the command line shows it, against SQL and against a consumer.
+//! Shared checks for the history tests. They compare the cluster's event log, as the CLI shows it, with the rows in
+//! Postgres and the messages from RabbitMQ.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
@@ -55,7 +56,7 @@ impl<B: Deref<Target = Vhost>> Stage<B> {
         launches(&self.farm, count);
     }
 
-    /// Log, tables, outbox and consumer say the same.
+    /// Checks that the event log, the Postgres tables and the consumed messages agree.
     #[track_caller]
     pub(crate) fn agrees(&self) {
         agrees_in_sql(&self.farm, &self.postgres);
@@ -77,7 +78,7 @@ pub(crate) fn launches(farm: &LocalFarm, count: usize) {
     }
 }
 
-/// The fewest events that `history.keep_events` can ask for are 1024.
+/// Creates more than 1024 events, which is the smallest value of `history.keep_events`.
 #[track_caller]
 pub(crate) fn more_than_is_kept(farm: &LocalFarm) {
     let mut batches = 0..20;
@@ -94,13 +95,13 @@ const OF_SQL: &str = "SELECT incarnation || '.' || log_index || '.' || ordinal, 
      coalesce(runner, ''), coalesce(epoch, ''), coalesce(host, host_id, ''), reason \
      FROM events WHERE ordinal >= 0 ORDER BY incarnation, log_index, ordinal";
 
-/// Rows of `events` are the log, each once, and the tables are the state.
+/// Checks that the table `events` has each logged event once, and that the other tables match the cluster's state.
 #[track_caller]
 pub(crate) fn agrees_in_sql(farm: &LocalFarm, postgres: &Postgres) {
     agrees_behind(farm, postgres, false);
 }
 
-/// The same; `cut`: the log may have forgotten what Postgres has, and nothing else.
+/// Like [`agrees_in_sql`]. If `cut` is set, the log may lack old events that Postgres has.
 #[track_caller]
 pub(crate) fn agrees_behind(farm: &LocalFarm, postgres: &Postgres, cut: bool) {
     eventually("Postgres to hold the whole log", CAUGHT_UP_WITHIN, || {
@@ -188,7 +189,8 @@ fn difference(left: &[String], right: &[String]) -> String {
     )
 }
 
-/// I7: every event has arrived, first occurrences in order per key, duplicates byte-identical.
+/// Checks that every event has arrived, in order per key, and that duplicates are identical (rule I7 in
+/// docs/protocol.md).
 #[track_caller]
 pub(crate) fn consumer_has_everything(farm: &LocalFarm, consumer: &Consumer) {
     eventually("the consumer to have seen every event", CAUGHT_UP_WITHIN, || {
@@ -232,7 +234,7 @@ pub(crate) fn no_log_has_the_password(farm: &LocalFarm) {
     }
 }
 
-/// Waits until `health` says so about a part.
+/// Waits until `health` reports `words` for a component.
 #[track_caller]
 pub(crate) fn health_says(farm: &LocalFarm, part: &str, words: &str) -> Ran {
     eventually(&format!("health to say {words:?}"), CAUGHT_UP_WITHIN, || {

@@ -1,4 +1,5 @@
-//! P27 from outside: the cursor is the only authority on what is in Postgres.
+//! Tests the cursor in Postgres, which alone records how far events have been copied there (rule P27 in
+//! docs/protocol.md).
 
 use stratavore_chaos::eventually::{SOON, eventually, eventually_true};
 use stratavore_chaos::farm::{LocalFarm, Plan, text};

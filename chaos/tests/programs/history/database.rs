@@ -1,4 +1,4 @@
-//! Postgres as administrators run it: behind a pooler, with their certificates, locks, schemas and roles.
+//! Tests Postgres setups that administrators use: a connection pooler, private certificates, locks, schemas and roles.
 
 use std::io::{Read, Write};
 use std::net::TcpListener;

@@ -1,4 +1,5 @@
-//! P28 without Postgres: messages come straight from the event log, following a replicated cursor, with the same guarantees.
+//! Tests publishing to RabbitMQ without Postgres (rule P28 in docs/protocol.md). The leader then reads the event log
+//! directly and keeps its position in a replicated cursor, with the same delivery guarantees.
 
 use std::ops::Deref;
 

@@ -1,4 +1,4 @@
-//! `history`, `events` and `audit list` as people use them: with names, with typing errors, on a terminal, in a long log.
+//! Tests `history`, `events` and `audit list` with names, with typing errors, on a terminal and on a long log.
 
 use stratavore_chaos::farm::{LocalFarm, Plan, text};
 use stratavore_chaos::services::Postgres;

@@ -1,5 +1,5 @@
-//! History against real servers, which are stopped and killed for real: everything is in Postgres exactly once, every
-//! message reaches a consumer in order, and nobody's command fails because a server is away.
+//! Tests history, the export of events, against real Postgres and RabbitMQ servers that are stopped and killed. Each
+//! event must reach Postgres exactly once and a consumer in order, and no command may fail because a server is down.
 
 mod audit;
 mod backlog;

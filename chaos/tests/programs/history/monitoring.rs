@@ -1,4 +1,4 @@
-//! The shipped dashboards and rules, against a node that exports all that there is.
+//! Tests the shipped dashboards and Prometheus rules against the metrics that a node really exports.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Servers that are killed, stopped and started again under launches.
+//! Tests that no event is lost when Postgres or RabbitMQ is killed, stopped or restarted during launches.
 
 use std::time::{Duration, Instant};
 
@@ -34,7 +34,7 @@ fn everything_is_in_postgres_once_and_at_the_consumer_in_order() {
     assert!(started.attributes["cloudEvents:source"].starts_with("/stratavore/"));
 }
 
-/// A transaction has written events and has not come to their messages.
+/// Counts the transactions that have written events but not yet their outbox messages.
 const IN_THE_MIDDLE: &str = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'stratavored' \
      AND wait_event_type = 'Lock' AND query LIKE 'INSERT INTO outbox%'";
 

@@ -1,4 +1,4 @@
-//! Several copies of one cluster and one database.
+//! Tests what happens when several restored copies of a cluster use the same Postgres database.
 
 use stratavore_chaos::eventually::{SOON, eventually, eventually_true};
 use stratavore_chaos::farm::{LocalFarm, Plan, text};

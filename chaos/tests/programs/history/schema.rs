@@ -1,4 +1,4 @@
-//! The schema, and every statement of the history prepared against it.
+//! Tests the Postgres schema, and prepares every SQL statement of the node against it.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! What people and Prometheus see of history: pages, health, metrics; the same answers with Postgres and without.
+//! Tests the paging, health reports and metrics of the event history, with and without Postgres.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -16,7 +16,7 @@ fn history(farm: &LocalFarm, more: &[&str]) -> Vec<Value> {
     farm.cli(&arguments).ok().json_lines()
 }
 
-/// Pages and filters give what the event log gives.
+/// Checks that pages and filters return the same events as the event log.
 #[track_caller]
 fn pages_are_the_log(farm: &LocalFarm) {
     let log = farm.events();

@@ -1,4 +1,4 @@
-//! The leader dies between each two steps from an event to its delivered mark, and another node continues.
+//! Kills the leader at each step of exporting an event to Postgres and RabbitMQ, and checks that another node continues.
 
 use stratavore_chaos::eventually::{SOON, eventually_true};
 use stratavore_chaos::farm::Plan;

@@ -1,4 +1,4 @@
-//! The README and `docs/` against the product: commands parse and run, links lead somewhere, lists are complete.
+//! Checks the README and `docs/` against the programs: commands parse and run, links resolve, and lists are complete.
 
 mod lists;
 mod operator;

@@ -1,4 +1,4 @@
-//! The operator's pages in `docs/tasks/`, each followed to its end.
+//! Runs every command of the operator's pages in `docs/tasks/` on a test cluster.
 
 use std::fs;
 

@@ -44,7 +44,7 @@ impl Reader {
         Self { page: page.to_owned(), lines, next: 0, examples, node: 0, host: 0, is_admin: true }
     }
 
-    /// From now on the page's `example` stands for `real`.
+    /// Replaces the page's placeholder `example` with `real` in all later lines.
     pub(super) fn means(&mut self, example: &str, real: &str) {
         self.examples.insert(example.to_owned(), real.to_owned());
     }
@@ -56,14 +56,14 @@ impl Reader {
         self.carry_out(farm, &line)
     }
 
-    /// The same, with this typed at the prompt of that last line.
+    /// Like [`Self::through`], and types `input` at the prompt of the last line.
     #[track_caller]
     pub(super) fn typing(&mut self, farm: &mut LocalFarm, words: &str, input: &str) -> String {
         let line = self.up_to(farm, words);
         self.carry_out(farm, &format!("printf %s '{input}' | {line}"))
     }
 
-    /// The same for a last line that stays on the screen.
+    /// Like [`Self::through`], but runs the last line on a terminal and returns that terminal.
     #[track_caller]
     pub(super) fn on_terminal(&mut self, farm: &mut LocalFarm, words: &str) -> Terminal {
         let line = self.up_to(farm, words);
@@ -77,7 +77,7 @@ impl Reader {
         self.next = found.unwrap_or_else(|| panic!("{} has had no line with {words:?}", self.page));
     }
 
-    /// Runs the rest; what the last line has printed.
+    /// Runs the remaining lines and returns the output of the last one.
     #[track_caller]
     pub(super) fn finish(self, farm: &mut LocalFarm) -> String {
         let mut printed = String::new();

@@ -1,4 +1,4 @@
-//! The examples of the reference pages, run as they stand.
+//! Runs the examples of the reference pages in `docs/` on a test cluster.
 
 use stratavore_chaos::eventually::{SOON, eventually_true};
 use stratavore_chaos::farm::Plan;

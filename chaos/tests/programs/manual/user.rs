@@ -1,4 +1,4 @@
-//! The README's day and the user's pages in `docs/tasks/`, with the real Claude Code.
+//! Runs the examples of the README and of the user's pages in `docs/tasks/`, with the real Claude Code.
 
 use stratavore_chaos::eventually::eventually_true;
 use stratavore_chaos::farm::Plan;

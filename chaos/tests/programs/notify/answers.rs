@@ -1,4 +1,4 @@
-//! Buttons of Telegram and ntfy.
+//! Tests answering an agent's question with the buttons in Telegram and ntfy notifications.
 
 use stratavore_chaos::eventually::{SOON, eventually_true};
 use stratavore_chaos::farm::{Plan, text};

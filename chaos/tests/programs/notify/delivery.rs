@@ -1,4 +1,4 @@
-//! Order, retries and ids while receivers fail and leaders die.
+//! Tests the order, retries and ids of notifications while receivers fail and leaders die.
 
 use std::collections::BTreeMap;
 use std::fs;

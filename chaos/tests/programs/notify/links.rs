@@ -1,4 +1,4 @@
-//! Links in Slack messages and e-mail.
+//! Tests answering an agent's question through links in Slack messages and e-mail.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

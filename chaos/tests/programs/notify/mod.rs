@@ -1,4 +1,4 @@
-//! Notifications and answers from messages. Every service is a server of the test on loopback.
+//! Tests notifications and answers sent from them. Each notification service is a fake server on loopback.
 
 mod answers;
 mod choices;
@@ -17,7 +17,7 @@ use super::roles::words;
 /// A command that does nothing, with markup of every service, an escape sequence, a text direction override and line ends.
 const HOSTILE: &str = ": '<b>&amp;</b> <!channel> <http://a.invalid|x> *b* _i_ [l](u) ``` 😀 </pre><script>x</script> \x1b[31m\u{202e}\r\n.\nBcc: x@example.invalid'";
 
-/// Adds a channel of this name for the administrator; its receiver.
+/// Adds a webhook channel with this name for the administrator, and returns its receiver.
 fn webhook(farm: &LocalFarm, name: &str, options: &str) -> Webhook {
     let receiver = Webhook::start();
     farm.cli(&words(&format!("notify add webhook --name {name} --url {} {options}", receiver.url))).ok();
@@ -44,7 +44,7 @@ fn column(events: &[Value], field: &str) -> Vec<String> {
     events.iter().map(|event| event[field].as_str().unwrap_or("-").to_owned()).collect()
 }
 
-/// Has the session ask whether it may run this command; the id of the question.
+/// Makes the session ask whether it may run `command`, and returns the question's id.
 #[track_caller]
 fn ask_to_run(farm: &SessionFarm, session: &str, command: &str) -> String {
     farm.say(session, &format!("\x10{}", Value::from(command)));

@@ -1,4 +1,5 @@
-//! Tests with hosts that run in a small control group.
+//! Tests how a host that is short of memory stops sessions and later resumes them ("parking"). The hosts run in a small
+//! cgroup.
 
 use rustix::process::Signal;
 use serde_json::Value;

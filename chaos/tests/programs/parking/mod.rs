@@ -1,4 +1,5 @@
-//! Tests that sessions release their hosts and resume automatically: for a higher priority, for a budget, for memory.
+//! Tests parking: a session gives up its host because of a higher priority, a budget or low memory, and later resumes
+//! automatically.
 
 mod memory;
 mod preemption;
@@ -6,7 +7,7 @@ mod preemption;
 use stratavore_chaos::farm::{Plan, text};
 use stratavore_chaos::sessions::SessionFarm;
 
-/// With project `web`.
+/// Starts a cluster with the project `web`.
 fn farm(plan: Plan, hosts: usize) -> SessionFarm {
     let farm = SessionFarm::start(plan, hosts);
     farm.repository();

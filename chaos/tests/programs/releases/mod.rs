@@ -1,4 +1,4 @@
-//! Tests today's programs against every release's promises and stored data.
+//! Tests the current programs against the recorded interface and stored data of every release.
 
 mod promises;
 mod stored;

@@ -103,7 +103,7 @@ fn items(text: &str) -> Vec<Value> {
     values.flat_map(|value| value["items"].as_array().cloned().unwrap_or_else(|| vec![value])).collect()
 }
 
-/// All nodes of a release start with its tables, and so does one of its hosts, whose machine had lost power.
+/// Starts all recorded nodes with the recorded tables, and one recorded host as after a power cut.
 fn goes_on(release: &Path, later_s: i64) {
     let mut stored = open(release, later_s);
     let postgres = Postgres::start();

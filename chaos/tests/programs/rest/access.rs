@@ -1,4 +1,4 @@
-//! Nobody else gets in.
+//! Tests authentication for the REST API: certificates, tokens and browser logins, and their revocation.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -106,7 +106,7 @@ fn a_token_ends_with_its_streams_when_it_is_revoked_or_expires_or_its_maker_is_d
     keeps_nothing_of(&farm, &[&token[5..], &made.stdout.trim()[5..]]);
 }
 
-/// Neither the node's files nor its log.
+/// Checks that neither the node's files nor its log contain any of `secrets`.
 #[track_caller]
 fn keeps_nothing_of(farm: &LocalFarm, secrets: &[&str]) {
     for secret in secrets {

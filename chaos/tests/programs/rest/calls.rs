@@ -1,4 +1,4 @@
-//! Paths, JSON and refusals.
+//! Tests the paths, JSON bodies and error responses of the REST API.
 
 use reqwest::Method;
 use serde_json::{Value, json};

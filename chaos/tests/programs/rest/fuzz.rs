@@ -1,4 +1,4 @@
-//! Requests that schemathesis makes up from the API's own description.
+//! Tests the REST API with requests that schemathesis generates from the API's own description.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

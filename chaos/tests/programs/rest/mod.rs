@@ -1,4 +1,5 @@
-//! The HTTP side of a node: REST, its streams, the page's files, and who gets in. The table of roles is in `roles`.
+//! Tests a node's HTTP interface: the REST API, its streams, the web page's files and authentication. Roles are tested
+//! in `roles`.
 
 mod access;
 mod calls;

@@ -1,4 +1,4 @@
-//! Server-sent events, and the terminal with a WebSocket and without.
+//! Tests the REST API's server-sent events, and terminal access with and without a WebSocket.
 
 use std::net::TcpStream;
 
@@ -63,7 +63,7 @@ pub(super) fn typing(text: &str) -> Value {
     json!({"input": BASE64.encode(text.as_bytes())})
 }
 
-/// Answers each line with its capitals, which the terminal's echo is not.
+/// A command that prints each input line in upper case, so that its output differs from the terminal's echo.
 pub(super) const SHOUTS: [&str; 3] = ["sh", "-c", "while read line; do echo \"$line\" | tr a-z A-Z; done"];
 
 #[test]

@@ -1,4 +1,4 @@
-//! `stratavore ui`.
+//! Tests `stratavore ui`, which serves the web page to a local browser through a proxy.
 
 use std::os::unix::process::CommandExt;
 

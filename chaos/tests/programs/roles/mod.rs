@@ -1,4 +1,4 @@
-//! Who may do what.
+//! Tests which requests each role (viewer, developer, operator, admin) may make.
 
 mod people;
 mod rest;
@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use stratavore_chaos::farm::LocalFarm;
 use stratavore_chaos::ran::{Ran, run};
 
-/// Logs somebody in with a token of these options; their context file.
+/// Logs in a user with a token created with `options`, and returns their context file (saved login).
 pub(super) fn person(farm: &LocalFarm, name: &str, options: &str) -> PathBuf {
     let (token, file) = (farm.token("user", &words(options)), farm.path(&format!("{name}.yaml")));
     let line = format!(
@@ -32,7 +32,7 @@ pub(super) fn words(line: &str) -> Vec<&str> {
     line.split_whitespace().collect()
 }
 
-/// A project with the running session `NAME-1`; the session's id.
+/// Creates a project with the running session `NAME-1`, and returns the session's id.
 fn project_with_session(farm: &LocalFarm, name: &str) -> String {
     farm.project(name);
     let runner = farm.running(

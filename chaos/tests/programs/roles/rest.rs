@@ -1,4 +1,4 @@
-//! The table of roles over REST.
+//! Tests that the REST API enforces the table of roles in `docs/roles.md`.
 
 use prost_reflect::{DescriptorPool, DynamicMessage};
 use reqwest::Method;

@@ -1,4 +1,4 @@
-//! Roles over budgets, the bill and history.
+//! Tests which roles may see and change budgets, spending reports and history.
 
 use stratavore_chaos::farm::{Plan, text};
 use stratavore_chaos::sessions::SessionFarm;

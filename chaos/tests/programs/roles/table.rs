@@ -1,4 +1,4 @@
-//! Every RPC in every role, against the table in `docs/roles.md`.
+//! Calls every RPC in every role and compares the outcome with the table in `docs/roles.md`.
 
 use std::collections::BTreeMap;
 
