@@ -83,7 +83,7 @@ impl Binaries {
     }
 }
 
-/// `target/<profile>`: test executables lie one level deeper, in `deps`.
+/// Returns `target/<profile>`. Test executables are one level deeper, in `deps`.
 fn beside_this_program() -> PathBuf {
     let program = std::env::current_exe().expect("the path of the running program");
     let directory = program.parent().expect("a program lies in a directory");

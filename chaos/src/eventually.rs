@@ -6,27 +6,27 @@ use std::time::{Duration, Instant};
 /// Bound for anything that normally takes milliseconds; generous, because test machines stall.
 pub const SOON: Duration = Duration::from_secs(60);
 /// The shortest poll interval. It is short compared with any duration that a test checks.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// After a slow poll, the pause is this many times the poll's duration, so that polling leaves CPU for the awaited work.
-const REST: u32 = 8;
+const PAUSE_FACTOR: u32 = 8;
 /// The longest pause between polls.
-const REST_MAX: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// Calls `look` until it returns `Ok`, and returns that value.
+/// Calls `poll` until it returns `Ok`, and returns that value.
 ///
 /// # Panics
-/// When `bound` passes first, with `what` and the last reason that `look` gave.
+/// When `bound` passes first, with `what` and the last reason that `poll` gave.
 #[track_caller]
-pub fn eventually<T, E: Display>(what: &str, bound: Duration, mut look: impl FnMut() -> Result<T, E>) -> T {
+pub fn eventually<T, E: Display>(what: &str, bound: Duration, mut poll: impl FnMut() -> Result<T, E>) -> T {
     let deadline = Instant::now() + bound;
     loop {
         let began = Instant::now();
-        match look() {
+        match poll() {
             Ok(value) => return value,
             Err(reason) if Instant::now() >= deadline => {
                 panic!("waited {} s for: {what}; last seen: {reason}", bound.as_secs())
             }
-            Err(_) => std::thread::sleep((began.elapsed() * REST).clamp(LOOK_EVERY, REST_MAX)),
+            Err(_) => std::thread::sleep((began.elapsed() * PAUSE_FACTOR).clamp(POLL_INTERVAL, PAUSE_MAX)),
         }
     }
 }
@@ -46,17 +46,17 @@ mod tests {
 
     #[test]
     fn gives_the_first_value() {
-        let mut looks = 0;
+        let mut polls = 0;
         let value = eventually("three looks", SOON, || {
-            looks += 1;
-            if looks == 3 { Ok(looks) } else { Err("too early") }
+            polls += 1;
+            if polls == 3 { Ok(polls) } else { Err("too early") }
         });
         assert_eq!(value, 3);
     }
 
     #[test]
     #[should_panic(expected = "waited 0 s for: pigs that fly; last seen: they walk")]
-    fn a_passed_bound_says_what_was_awaited() {
+    fn a_timeout_names_what_was_awaited() {
         eventually("pigs that fly", Duration::ZERO, || Err::<(), _>("they walk"));
     }
 }

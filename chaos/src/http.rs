@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::time::Duration;
 
-/// A health page that takes longer than this is as good as unreachable.
+/// The read timeout. A slower health page counts as unreachable.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Status code and body of `http://127.0.0.1:port/path`.

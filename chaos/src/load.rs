@@ -56,12 +56,12 @@ pub struct Load {
 }
 
 #[derive(Default)]
-struct Seen {
+struct Tally {
     samples: Samples,
     commands: u64,
     done: u64,
     failed: u64,
-    why: Option<String>,
+    first_error: Option<String>,
 }
 
 /// Runs each client in a loop of request and response. Counts failures and prints the reason for one of them.
@@ -72,47 +72,47 @@ pub async fn closed_loop<O: Operation>(clients: Vec<O>, span: Span) -> Load {
     for client in clients {
         tasks.spawn(run(client, from, upto));
     }
-    let mut all = Seen::default();
+    let mut all = Tally::default();
     while let Some(done) = tasks.join_next().await {
-        let Ok(seen) = done else { continue };
-        all.samples.extend(seen.samples);
-        all.commands += seen.commands;
-        all.done += seen.done;
-        all.failed += seen.failed;
-        all.why = all.why.or(seen.why);
+        let Ok(tally) = done else { continue };
+        all.samples.extend(tally.samples);
+        all.commands += tally.commands;
+        all.done += tally.done;
+        all.failed += tally.failed;
+        all.first_error = all.first_error.or(tally.first_error);
     }
-    if let Some(why) = &all.why {
-        eprintln!("  note: {} requests failed, one with: {why}", all.failed);
+    if let Some(first_error) = &all.first_error {
+        eprintln!("  note: {} requests failed, one with: {first_error}", all.failed);
     }
     #[allow(clippy::cast_precision_loss)]
     let rate = all.commands as f64 / span.measured.as_secs_f64();
     Load { rate, p50: all.samples.p50(), p99: all.samples.p99(), failed: all.failed, done: all.done }
 }
 
-async fn run<O: Operation>(mut client: O, from: Instant, upto: Instant) -> Seen {
-    let mut seen = Seen::default();
+async fn run<O: Operation>(mut client: O, from: Instant, upto: Instant) -> Tally {
+    let mut tally = Tally::default();
     while Instant::now() < upto {
         let began = Instant::now();
         let outcome = timeout_at(upto + GRACE, client.once()).await;
         let ended = Instant::now();
-        seen.done += outcome.as_ref().map_or(0, |answer| *answer.as_ref().unwrap_or(&0));
+        tally.done += outcome.as_ref().map_or(0, |answer| *answer.as_ref().unwrap_or(&0));
         match outcome {
             Ok(Ok(commands)) if ended >= from && ended <= upto => {
-                seen.commands += commands;
-                seen.samples.push(ended - began);
+                tally.commands += commands;
+                tally.samples.push(ended - began);
             }
             Ok(Ok(_)) => {}
             failed => {
-                seen.failed += 1;
-                seen.why.get_or_insert_with(|| match failed {
-                    Ok(Err(why)) => why,
+                tally.failed += 1;
+                tally.first_error.get_or_insert_with(|| match failed {
+                    Ok(Err(error)) => error,
                     _ => "no answer in time".to_owned(),
                 });
                 sleep(PAUSE).await;
             }
         }
     }
-    seen
+    tally
 }
 
 /// Makes `total` requests across all clients, and returns the elapsed time.

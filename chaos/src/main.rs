@@ -15,7 +15,7 @@ use stratavore_chaos::processes::kill_descendants;
 use stratavore_chaos::receivers::Telegram;
 use stratavore_chaos::release::record::record;
 use stratavore_chaos::services::{Consumer, Vhost, shared};
-use stratavore_chaos::spawned::no_more;
+use stratavore_chaos::spawned::lock_spawning;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// A fast allocator keeps the load generator cheap, since it shares the processors with the servers.
@@ -45,16 +45,16 @@ enum Command {
     },
     /// `stratavore-sim`: run the cluster's decision logic in a simulation with random faults, one seed at a time.
     #[command(disable_help_flag = true)]
-    Sim(Handed),
+    Sim(ForwardedArguments),
     /// `stratavore-sim mutants`: inject known bugs and report which seed detects each.
     #[command(disable_help_flag = true)]
-    Mutants(Handed),
+    Mutants(ForwardedArguments),
     /// `stratavore-sim fuzz`: feed malformed input to every parser of untrusted data.
     #[command(disable_help_flag = true)]
-    Fuzz(Handed),
+    Fuzz(ForwardedArguments),
     /// `stratavore-sim alter-row`: change the rows of a stopped node, so that they differ from the others'.
     #[command(disable_help_flag = true)]
-    AlterRow(Handed),
+    AlterRow(ForwardedArguments),
     /// Run a scenario with a release's programs and record its interface and data: see chaos/releases/README.md.
     Record {
         /// Where its three programs are.
@@ -89,7 +89,7 @@ enum Command {
 
 /// Arguments that are passed unchanged to the simulator.
 #[derive(Debug, Args)]
-struct Handed {
+struct ForwardedArguments {
     #[arg(value_name = "ARGUMENTS", trailing_var_arg = true, allow_hyphen_values = true)]
     arguments: Vec<OsString>,
 }
@@ -99,7 +99,7 @@ fn names() -> Vec<&'static str> {
 }
 
 /// On SIGTERM or SIGINT, kills all processes that the benchmarks started, and exits.
-fn end_with_children() {
+fn kill_children_on_signal() {
     std::thread::spawn(|| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let Ok(runtime) = runtime else { return };
@@ -113,7 +113,7 @@ fn end_with_children() {
             }
         });
         // A benchmark continues until the exit, and would restart processes that it finds dead.
-        let _no_more = no_more();
+        let _spawn_lock = lock_spawning();
         kill_descendants();
         std::process::exit(INTERRUPTED);
     });
@@ -122,10 +122,10 @@ fn end_with_children() {
 fn main() -> ExitCode {
     match Arguments::parse().command {
         Command::Bench { only, long } => bench(&only, if long { Effort::Long } else { Effort::Short }),
-        Command::Sim(handed) => simulator(None, &handed),
-        Command::Mutants(handed) => simulator(Some("mutants"), &handed),
-        Command::Fuzz(handed) => simulator(Some("fuzz"), &handed),
-        Command::AlterRow(handed) => simulator(Some("alter-row"), &handed),
+        Command::Sim(forwarded) => simulator(None, &forwarded),
+        Command::Mutants(forwarded) => simulator(Some("mutants"), &forwarded),
+        Command::Fuzz(forwarded) => simulator(Some("fuzz"), &forwarded),
+        Command::AlterRow(forwarded) => simulator(Some("alter-row"), &forwarded),
         Command::Record { programs, into } => {
             record(&Binaries::of(&programs), &into);
             ExitCode::SUCCESS
@@ -140,9 +140,9 @@ fn main() -> ExitCode {
 }
 
 /// Replaces this process with the simulator. Returns only if that fails.
-fn simulator(command: Option<&str>, handed: &Handed) -> ExitCode {
+fn simulator(command: Option<&str>, forwarded: &ForwardedArguments) -> ExitCode {
     let program = Binaries::directory().join("stratavore-sim");
-    let error = std::process::Command::new(&program).args(command).args(&handed.arguments).exec();
+    let error = std::process::Command::new(&program).args(command).args(&forwarded.arguments).exec();
     eprintln!("error: {} cannot be run: {error}", program.display());
     eprintln!("next: cargo build --release -p stratavore-sim");
     ExitCode::FAILURE
@@ -185,7 +185,7 @@ fn telegram(question: &str, label: &str) -> ExitCode {
 }
 
 fn bench(only: &[String], effort: Effort) -> ExitCode {
-    end_with_children();
+    kill_children_on_signal();
     let wanted = |b: &&Benchmark| only.is_empty() || only.iter().any(|n| n == b.name);
     let mut code = ExitCode::SUCCESS;
     for benchmark in ALL.iter().filter(wanted) {

@@ -58,15 +58,16 @@ impl Network {
         }
         let number = FIRST_MEMBER + u8::try_from(self.members.len()).expect("fewer than 240 members");
         self.members.insert(name.to_owned(), number);
-        let (space, outer, inner) = (self.space(name), self.cable(name), format!("i{}{number}", self.tag));
-        ip(&["netns", "add", &space]);
+        let (namespace, outer, inner) =
+            (self.namespace(name), self.link_name(name), format!("i{}{number}", self.tag));
+        ip(&["netns", "add", &namespace]);
         ip(&["link", "add", &outer, "type", "veth", "peer", "name", &inner]);
-        ip(&["link", "set", &inner, "netns", &space]);
+        ip(&["link", "set", &inner, "netns", &namespace]);
         ip(&["link", "set", &outer, "master", &self.bridge(), "up"]);
         let address = format!("{}/24", self.address(number));
-        ip(&["-n", &space, "address", "add", &address, "dev", &inner]);
-        ip(&["-n", &space, "link", "set", "lo", "up"]);
-        ip(&["-n", &space, "link", "set", &inner, "up"]);
+        ip(&["-n", &namespace, "address", "add", &address, "dev", &inner]);
+        ip(&["-n", &namespace, "link", "set", "lo", "up"]);
+        ip(&["-n", &namespace, "link", "set", &inner, "up"]);
         (name.to_owned(), self.address(number))
     }
 
@@ -78,16 +79,16 @@ impl Network {
     pub fn command(&self, name: &str, program: &Path) -> Command {
         assert!(self.members.contains_key(name), "{name} is not on this network");
         let mut command = Command::new("nsenter");
-        command.arg(format!("--net=/run/netns/{}", self.space(name))).arg(program);
+        command.arg(format!("--net=/run/netns/{}", self.namespace(name))).arg(program);
         command
     }
 
     /// Does `work` in a member's namespace: what it binds is on that member's loopback.
     pub fn within<T: Send>(&self, name: &str, work: impl FnOnce() -> T + Send) -> T {
-        let space =
-            std::fs::File::open(format!("/run/netns/{}", self.space(name))).expect("a member's namespace");
+        let namespace = std::fs::File::open(format!("/run/netns/{}", self.namespace(name)))
+            .expect("a member's namespace");
         let inside = || {
-            rustix::thread::move_into_link_name_space(std::os::fd::AsFd::as_fd(&space), None)
+            rustix::thread::move_into_link_name_space(std::os::fd::AsFd::as_fd(&namespace), None)
                 .expect("enter it");
             work()
         };
@@ -99,7 +100,7 @@ impl Network {
     /// # Panics
     /// When there is no such member.
     pub fn cut(&self, name: &str) {
-        ip(&["link", "set", &self.cable(name), "down"]);
+        ip(&["link", "set", &self.link_name(name), "down"]);
     }
 
     /// Brings the member's network link up again.
@@ -107,7 +108,7 @@ impl Network {
     /// # Panics
     /// When there is no such member.
     pub fn heal(&self, name: &str) {
-        ip(&["link", "set", &self.cable(name), "up"]);
+        ip(&["link", "set", &self.link_name(name), "up"]);
     }
 
     /// Blocks traffic between two members, without affecting their other connections.
@@ -130,7 +131,7 @@ impl Network {
 
     fn route(&self, what: &str, from: &str, to: &str) {
         let hidden = format!("{}/32", self.address(self.number(to)));
-        ip(&["-n", &self.space(from), "route", what, "blackhole", &hidden]);
+        ip(&["-n", &self.namespace(from), "route", what, "blackhole", &hidden]);
     }
 
     fn number(&self, name: &str) -> u8 {
@@ -146,11 +147,11 @@ impl Network {
         format!("b{}", self.tag)
     }
 
-    fn space(&self, name: &str) -> String {
+    fn namespace(&self, name: &str) -> String {
         format!("svx-{}-{name}", self.tag)
     }
 
-    fn cable(&self, name: &str) -> String {
+    fn link_name(&self, name: &str) -> String {
         format!("o{}{}", self.tag, self.number(name))
     }
 }
@@ -159,14 +160,14 @@ impl Drop for Network {
     fn drop(&mut self) {
         for name in self.members.keys() {
             // The cable is removed with its namespace once no process is left in it; it is removed explicitly anyway.
-            quietly(&["link", "del", &self.cable(name)]);
-            quietly(&["netns", "del", &self.space(name)]);
+            try_ip(&["link", "del", &self.link_name(name)]);
+            try_ip(&["netns", "del", &self.namespace(name)]);
         }
-        quietly(&["link", "del", &self.bridge()]);
+        try_ip(&["link", "del", &self.bridge()]);
     }
 }
 
-fn quietly(arguments: &[&str]) -> bool {
+fn try_ip(arguments: &[&str]) -> bool {
     let status = Command::new("ip").args(arguments).stdout(Stdio::null()).stderr(Stdio::null()).status();
     status.is_ok_and(|status| status.success())
 }

@@ -15,7 +15,7 @@ const FIRST: u16 = 20_000;
 /// End of the range (exclusive).
 const END: u16 = 32_000;
 /// The range that `stratavore up` uses for its own Postgres and RabbitMQ. It is skipped because `up` ignores our locks.
-const OF_LOCAL_SERVERS: std::ops::Range<u16> = 25_400..26_300;
+const LOCAL_SERVER_PORTS: std::ops::Range<u16> = 25_400..26_300;
 /// Ports of one node, taken as one block.
 const BLOCK: u16 = 10;
 /// Random blocks tried before giving up; with a handful of farms at work the first one is nearly always free.
@@ -54,7 +54,7 @@ impl Ports {
         for _ in 0..ATTEMPTS {
             let block = u16::try_from(uuid::Uuid::new_v4().as_u128() % blocks).unwrap_or(0);
             let base = FIRST + block * BLOCK;
-            if OF_LOCAL_SERVERS.contains(&base) {
+            if LOCAL_SERVER_PORTS.contains(&base) {
                 continue;
             }
             let Some(lock) = lock(base) else { continue };
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_else_gets_a_block_whose_ports_are_silent() {
+    fn a_reserved_block_stays_locked_while_its_ports_are_unused() {
         let ports = Ports::free();
         assert!(is_free(ports.grpc));
         assert!(lock(ports.grpc).is_none());

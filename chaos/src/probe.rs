@@ -15,7 +15,7 @@ use rustix::time::{ClockId, clock_gettime};
 /// The size of a write. A PTY passes on at most one page at a time anyway.
 const CHUNK_BYTES: usize = 4096;
 /// How often a probe looks for the file it waits for.
-const LOOK_EVERY: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 fn main() -> ExitCode {
     let stamp = monotonic_ns();
@@ -63,7 +63,7 @@ fn write_stamp(stamp: u64, file: &Path) -> io::Result<ExitCode> {
 
 fn await_file(file: &Path) {
     while !file.exists() {
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -92,7 +92,7 @@ fn lines(go: &Path, stop: &Path, per_second: u64, code: u64) -> io::Result<ExitC
         out.write_all(batch.as_bytes())?;
         out.flush()?;
         if batch.is_empty() {
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
     writeln!(out, "total {written}.")?;

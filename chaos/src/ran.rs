@@ -81,7 +81,7 @@ fn describe(command: &Command) -> String {
 
 /// Removes `--context` and `--cluster` from suggested commands in `text`. The CLI repeats these options, which the
 /// harness passed.
-fn without_choice(text: &str) -> String {
+fn without_cluster_options(text: &str) -> String {
     let mut text = text.to_owned();
     for option in ["stratavore --context ", "stratavore --cluster "] {
         while let Some((before, (_, after))) =
@@ -146,7 +146,7 @@ impl Ran {
     /// When one is missing.
     #[track_caller]
     pub fn says(self, words: &[&str]) -> Self {
-        let said = without_choice(&self.stderr).to_lowercase();
+        let said = without_cluster_options(&self.stderr).to_lowercase();
         for word in words {
             assert!(said.contains(word), "stderr does not say '{word}': {self}");
         }

@@ -181,18 +181,18 @@ impl SessionFarm {
     }
 
     #[track_caller]
-    pub fn await_session(&self, name: &str, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
+    pub fn await_session(&self, name: &str, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
         let began = std::time::Instant::now();
         eventually(&format!("session {name} to be {what}"), TIMEOUT, || {
             let ran = self.cli(&["sessions", "show", name, "-o", "json"]);
             let session =
                 if ran.code == Some(0) { ran.items("SessionList").swap_remove(0) } else { Value::Null };
-            if !session.is_null() && is_so(&session) {
+            if !session.is_null() && condition(&session) {
                 return Ok(session);
             }
-            let told = || format!("{ran}\n{}", self.cli(&["logs", name, "--tail", "40"]));
-            assert!(session["state"] != "failed" || session["live"] == true, "not {what}: {}", told());
-            Err(if began.elapsed() > TIMEOUT * 3 / 4 { told() } else { String::new() })
+            let diagnostics = || format!("{ran}\n{}", self.cli(&["logs", name, "--tail", "40"]));
+            assert!(session["state"] != "failed" || session["live"] == true, "not {what}: {}", diagnostics());
+            Err(if began.elapsed() > TIMEOUT * 3 / 4 { diagnostics() } else { String::new() })
         })
     }
 

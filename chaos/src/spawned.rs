@@ -15,7 +15,7 @@ use crate::processes;
 static STARTING: Mutex<()> = Mutex::new(());
 
 /// No program is started while the returned guard is held, so a caller that kills all programs misses none that is just starting.
-pub fn no_more() -> MutexGuard<'static, ()> {
+pub fn lock_spawning() -> MutexGuard<'static, ()> {
     STARTING.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -37,7 +37,7 @@ impl Spawned {
     pub fn start(name: &str, command: &mut Command, log: &Path) -> Self {
         let out = OpenOptions::new().create(true).append(true).open(log).expect("open a log file");
         let both: File = out.try_clone().expect("duplicate a log file");
-        let _starting = no_more();
+        let _starting = lock_spawning();
         let child = command
             .stdin(Stdio::null())
             .stdout(out)

@@ -45,13 +45,13 @@ pub fn either<T>(short: T, long: T) -> T {
 /// Calls `survival` once per round, for tests that start a new cluster in each round.
 pub fn each_round(mut survival: impl FnMut()) {
     for round in 1..=rounds() {
-        tell(round);
+        print_round(round);
         survival();
     }
 }
 
 /// Prints the number of the round, in the long form only.
-pub(crate) fn tell(round: u32) {
+pub(crate) fn print_round(round: u32) {
     if is_long() {
         eprintln!("round {round} of {}", rounds());
     }

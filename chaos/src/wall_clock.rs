@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_chosen_process_lives_in_another_time() {
+    fn only_the_chosen_process_has_a_shifted_clock() {
         let directory = tempfile::tempdir().unwrap();
         let now_s = |environment: &[(OsString, OsString)]| {
             let ran = run(Command::new("date").arg("+%s").envs(environment.iter().cloned())).ok();

@@ -39,7 +39,7 @@ fn loopback(port: u16) -> SocketAddr {
 /// Sends bytes over plain TCP and keeps its own side open.
 pub async fn plain(port: u16, bytes: &[u8]) -> Fate {
     match TcpStream::connect(loopback(port)).await {
-        Ok(stream) => say(stream, bytes).await,
+        Ok(stream) => send_and_await_close(stream, bytes).await,
         Err(error) => Fate::Refused(error.to_string()),
     }
 }
@@ -51,12 +51,12 @@ pub async fn encrypted(port: u16, config: Arc<rustls::ClientConfig>, bytes: &[u8
         TlsConnector::from(config).connect(tls::server_name(), tcp).await
     };
     match connected.await {
-        Ok(stream) => say(stream, bytes).await,
+        Ok(stream) => send_and_await_close(stream, bytes).await,
         Err(error) => Fate::Refused(error.to_string()),
     }
 }
 
-async fn say(mut stream: impl AsyncRead + AsyncWrite + Unpin, bytes: &[u8]) -> Fate {
+async fn send_and_await_close(mut stream: impl AsyncRead + AsyncWrite + Unpin, bytes: &[u8]) -> Fate {
     // The server may hang up in the middle of it.
     stream.write_all(bytes).await.ok();
     stream.flush().await.ok();

@@ -62,7 +62,7 @@ static METADATA: LazyLock<Metadata> = LazyLock::new(|| {
         .unwrap()
 });
 
-/// The members alone, which takes a tenth of the time.
+/// Reads the metadata of the workspace members only, which takes a tenth of the time.
 static MEMBERS: LazyLock<Metadata> = LazyLock::new(|| {
     MetadataCommand::new().manifest_path(root().join("Cargo.toml")).no_deps().exec().unwrap()
 });
@@ -71,7 +71,7 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
 }
 
-/// Member name without the prefix, with its node in the graph.
+/// Maps each member's name, without the prefix, to its node in the dependency graph.
 fn members() -> BTreeMap<String, &'static Node> {
     let graph = METADATA.resolve.as_ref().unwrap();
     METADATA
@@ -136,7 +136,7 @@ fn assert_absent(crates: &[&str], banned: &[&str]) {
 }
 
 #[test]
-fn crates_know_exactly_whom_they_may() {
+fn crates_have_exactly_the_allowed_dependencies() {
     let members = members();
     let expected: BTreeSet<&str> = EDGES.iter().map(|(name, _)| *name).collect();
     assert_eq!(members.keys().map(String::as_str).collect::<BTreeSet<_>>(), expected);
@@ -271,7 +271,7 @@ fn code_of(line: &str) -> String {
     line.split('"').step_by(2).collect::<Vec<_>>().join("\"\"")
 }
 
-/// True if `word` stands in `code` on its own.
+/// Whether `word` occurs in `code` as a whole word.
 fn names_word(code: &str, word: &str) -> bool {
     let is_part = |c: char| c.is_alphanumeric() || c == '_';
     code.match_indices(word)
@@ -299,7 +299,7 @@ fn one_folder_names_the_servers_of_history() {
     }
 }
 
-/// Other transports will use the same functions.
+/// The API code must not depend on a transport, so that other transports can reuse it.
 #[test]
 fn the_api_knows_no_transport() {
     let found: Vec<_> = ["tonic", "axum", "hyper", "crate::grpc", "channels.channel"]
@@ -344,7 +344,7 @@ fn names_say_what_is_inside() {
 }
 
 #[test]
-fn files_can_be_read_at_once() {
+fn no_file_exceeds_the_line_limit() {
     let mut long = Vec::new();
     for path in files(false) {
         let count = std::fs::read_to_string(root().join(&path)).unwrap().lines().count();

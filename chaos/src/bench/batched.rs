@@ -13,7 +13,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
 use crate::api;
-use crate::bench::sides::{Aims, REPETITIONS, Runs, SET_UP, compared, etcd, etcd_writers, runtime};
+use crate::bench::sides::{REPETITIONS, Runs, SET_UP, Targets, compared, etcd, etcd_writers, runtime};
 use crate::bench::{Effort, Figure, launch};
 use crate::farm::{LocalFarm, Node, Plan};
 use crate::load::{Operation, Span};
@@ -48,7 +48,7 @@ pub fn reports(effort: Effort) -> Vec<Figure> {
             theirs.run(&runtime, &peer.pids(), writers, span);
         }
     }
-    compared("batched", &mine, &theirs, Aims { rate: ">= 8x", p50: "", p99: "" })
+    compared("batched", &mine, &theirs, Targets { rate: ">= 8x", p50: "", p99: "" })
 }
 
 /// Connects agents to all nodes and starts their runners.
@@ -119,7 +119,7 @@ impl Reporter {
             ..running(line, self.rev)
         };
         let runners = self.runners.iter().map(observation).collect();
-        self.link.say(Up::Observed(v1::Observed { runners, full: false, seen: None })).await?;
+        self.link.send_frame(Up::Observed(v1::Observed { runners, full: false, seen: None })).await?;
         let mut missing = self.runners.len();
         while missing > 0 {
             match self.link.next().await? {

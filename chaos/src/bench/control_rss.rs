@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use crate::bench::sides::{Ours, etcd, etcd_writers, runtime};
+use crate::bench::sides::{OurCluster, etcd, etcd_writers, runtime};
 use crate::bench::{Effort, Figure};
 use crate::load::requests;
 use crate::processes::memory_kib;
 
-/// Writes of a short run.
+/// The number of writes in a short run.
 const WRITES: u64 = 100_000;
 const CLIENTS: usize = 512;
 /// The time limit, which allows for a hundredth of the expected rate.
@@ -18,7 +18,7 @@ const BOUND: Duration = Duration::from_secs(600);
 pub fn after_writes(effort: Effort) -> Vec<Figure> {
     let runtime = runtime();
     let total = effort.seconds(WRITES);
-    let ours = Ours::start(&runtime);
+    let ours = OurCluster::start(&runtime);
     let writers = ours.writers(&runtime, ours.farm.leader(), CLIENTS);
     runtime.block_on(requests(writers, total, BOUND));
     let processes = ours.farm.nodes.iter().filter_map(|node| node.process.as_ref());

@@ -10,7 +10,7 @@ use crate::eventually::{SOON, eventually_true};
 use crate::farm::{LocalFarm, Node, Plan};
 use crate::processes::memory_kib;
 use crate::ran::run;
-use crate::swarm::{Behaviour, Swarm, Wish, join};
+use crate::swarm::{Behaviour, Settings, Swarm, join};
 use crate::terminal::Terminal;
 
 const RUNNERS: u32 = 10_000;
@@ -49,7 +49,7 @@ async fn fill(farm: &LocalFarm) -> anyhow::Result<Swarm> {
     let hosts = join::hosts(&context, &servers, "agent", HOSTS, SLOTS).await?;
     let nodes: Vec<_> = farm.nodes.iter().map(Node::quic).collect();
     let swarm =
-        Swarm::start(hosts, &nodes, Behaviour::Runs, Wish { node: None, pauses: true }, SET_UP).await?;
+        Swarm::start(hosts, &nodes, Behaviour::Runs, Settings { node: None, pauses: true }, SET_UP).await?;
     let channel = api::connect(&context).await?;
     launch::project(&channel, "/tmp").await?;
     launch::submit(&channel, RUNNERS, BATCH).await;

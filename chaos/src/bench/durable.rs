@@ -1,20 +1,20 @@
 //! Benchmarks durable, unbatched writes to three nodes with fsync and mTLS, compared with etcd in the same run.
 
-use crate::bench::sides::{Aims, Ours, REPETITIONS, Runs, compared, etcd, etcd_writers, runtime};
+use crate::bench::sides::{OurCluster, REPETITIONS, Runs, Targets, compared, etcd, etcd_writers, runtime};
 use crate::bench::{Effort, Figure};
 use crate::load::Span;
 
-const CLIENTS: [(usize, Aims); 3] = [
-    (1, Aims { rate: "", p50: "<= 0.75x", p99: "" }),
-    (64, Aims { rate: ">= 2.5x", p50: "", p99: "<= 0.5x" }),
-    (512, Aims { rate: ">= 2.5x", p50: "", p99: "<= 0.5x" }),
+const CLIENTS: [(usize, Targets); 3] = [
+    (1, Targets { rate: "", p50: "<= 0.75x", p99: "" }),
+    (64, Targets { rate: ">= 2.5x", p50: "", p99: "<= 0.5x" }),
+    (512, Targets { rate: ">= 2.5x", p50: "", p99: "<= 0.5x" }),
 ];
 
-/// Writes of 1, 64 and 512 clients to the leader.
+/// Measures writes to the leader from 1, 64 and 512 clients.
 #[must_use]
 pub fn writes(effort: Effort) -> Vec<Figure> {
     let runtime = runtime();
-    let ours = Ours::start(&runtime);
+    let ours = OurCluster::start(&runtime);
     let peer = etcd(&runtime);
     let span = Span::seconds(effort.seconds(2));
     let mut figures = Vec::new();

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::api;
 use crate::bench::samples::Samples;
-use crate::bench::sides::{Ours, etcd, etcd_writers, runtime};
+use crate::bench::sides::{OurCluster, etcd, etcd_writers, runtime};
 use crate::bench::{Effort, Figure};
 use crate::etcd::EtcdCluster;
 use crate::etcd::wire::EtcdClient;
@@ -27,7 +27,7 @@ const AROUND: Duration = Duration::from_millis(500);
 #[must_use]
 pub fn planned(effort: Effort) -> Vec<Figure> {
     let runtime = runtime();
-    let ours = Ours::start(&runtime);
+    let ours = OurCluster::start(&runtime);
     let peer = etcd(&runtime);
     let (mut mine, mut theirs) = (Samples::default(), Samples::default());
     for _ in 0..effort.seconds(HANDOVERS) {
@@ -47,7 +47,7 @@ pub fn planned(effort: Effort) -> Vec<Figure> {
     figures
 }
 
-fn ours_once(ours: &Ours, runtime: &Runtime) -> Duration {
+fn ours_once(ours: &OurCluster, runtime: &Runtime) -> Duration {
     let nodes = ours.farm.nodes.len();
     let writers = (0..nodes).flat_map(|at| ours.writers(runtime, at, CLIENTS)).collect();
     let context = ours.farm.admin_context();
@@ -71,7 +71,7 @@ fn peer_once(peer: &EtcdCluster, runtime: &Runtime) -> Duration {
     runtime.block_on(gap(writers, hand_over))
 }
 
-/// The longest time without an acknowledgement from just before `hand_over` until well after it.
+/// Returns the longest time without an acknowledged write, from the start of `hand_over` until [`AROUND`] after its end.
 async fn gap<O: Operation>(writers: Vec<O>, hand_over: impl Future<Output = anyhow::Result<()>>) -> Duration {
     let acknowledged: Arc<Mutex<Vec<Instant>>> = Arc::default();
     let mut tasks = JoinSet::new();

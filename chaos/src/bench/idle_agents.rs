@@ -15,7 +15,7 @@ use crate::bench::sides::runtime;
 use crate::bench::{Effort, Figure, launch};
 use crate::farm::{LocalFarm, Node, Plan};
 use crate::processes::{cpu_time, memory_kib};
-use crate::swarm::{Behaviour, Counters, Swarm, Wish, join};
+use crate::swarm::{Behaviour, Counters, Settings, Swarm, join};
 
 /// The most hosts that a cluster accepts.
 const AGENTS: usize = 20_000;
@@ -29,7 +29,7 @@ const AFTER: Duration = Duration::from_secs(17);
 const LAUNCHES: u64 = 100;
 const BOUND: Duration = Duration::from_secs(120);
 
-/// Memory, processor time and broken links of twenty thousand agents, spread evenly over three nodes with default settings.
+/// Measures memory, CPU time and broken connections with the agents spread evenly over three nodes.
 #[must_use]
 pub fn many(effort: Effort) -> Vec<Figure> {
     let farm = Plan::default().nodes(3).agents(0).start();
@@ -69,13 +69,13 @@ async fn measure(farm: &LocalFarm, span: Duration) -> anyhow::Result<Vec<Figure>
     sleep(SETTLE).await;
     let [_, alone] = cpu_percent(farm, SETTLE).await?;
     let before = resident_kib(farm);
-    let wish = Wish { node: None, pauses: true };
-    let swarm = Swarm::start(hosts, &nodes, Behaviour::Runs, wish, BOUND).await?;
+    let settings = Settings { node: None, pauses: true };
+    let swarm = Swarm::start(hosts, &nodes, Behaviour::Runs, settings, BOUND).await?;
     sleep(FIRST_RESYNC).await;
     let (agents, counters) = (count(AGENTS as u64), &swarm.counters);
     let each = (resident_kib(farm) - before) / agents;
-    let (began, renewals, told) =
-        (Instant::now(), Counters::read(&counters.renewals), Counters::read(&counters.told));
+    let (began, renewals, other_frames) =
+        (Instant::now(), Counters::read(&counters.renewals), Counters::read(&counters.other_frames));
     let [leader, all] = cpu_percent(farm, span).await?;
     let rate = |counter, before| count(Counters::read(counter) - before) / began.elapsed().as_secs_f64();
     let mut figures = vec![
@@ -85,12 +85,12 @@ async fn measure(farm: &LocalFarm, span: Duration) -> anyhow::Result<Vec<Figure>
         Figure::new("agents_idle_cpu_leader", leader, "% of a core", "< 10 %"),
         Figure::new("agents_idle_cpu_all_nodes", all, "% of a core", ""),
         Figure::new("agents_idle_renewals", rate(&counters.renewals, renewals), "1/s", ""),
-        Figure::new("agents_idle_other_frames_down", rate(&counters.told, told), "1/s", ""),
+        Figure::new("agents_idle_other_frames_down", rate(&counters.other_frames, other_frames), "1/s", ""),
     ];
     let channel = api::connect(&context).await?;
     figures.extend(change_leader(&channel, &swarm).await?);
     figures.push(first_orders(&channel, &swarm).await?);
-    swarm.wish(Wish { pauses: false, ..wish });
+    swarm.set_settings(Settings { pauses: false, ..settings });
     sleep(SETTLE).await;
     let [leader, _] = cpu_percent(farm, span / 3).await?;
     figures.push(Figure::new("agents_of_first_release_cpu_leader", leader, "% of a core", ""));

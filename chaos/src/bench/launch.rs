@@ -163,7 +163,7 @@ fn shims_ready(logs: &Path) -> Vec<Figure> {
     ]
 }
 
-/// Launches of /bin/true with terminal, shim and durable commit, from the first request to the last recorded end.
+/// Measures launches of /bin/true per second, from the first request to the last recorded exit.
 #[must_use]
 pub fn sustained() -> Vec<Figure> {
     let farm = farm();

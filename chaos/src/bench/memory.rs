@@ -36,7 +36,7 @@ pub fn idle() -> Vec<Figure> {
     ]
 }
 
-/// Memory of a shim, and everything that one more idle runner costs, with 200 of them.
+/// Measures a shim's memory and the total memory per idle runner, with 200 runners.
 #[must_use]
 pub fn per_runner() -> Vec<Figure> {
     let farm = LocalFarm::start();

@@ -38,7 +38,7 @@ async fn page(client: reqwest::Client, browser: rest::Rest, counts: Arc<Counts>)
     }
 }
 
-/// The node's processor time and memory while two runners a second are launched.
+/// Measures the node's CPU time and memory while two runners per second are launched.
 #[must_use]
 pub fn thousand(effort: Effort) -> Vec<Figure> {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
@@ -47,9 +47,9 @@ pub fn thousand(effort: Effort) -> Vec<Figure> {
         rustix::process::Rlimit { current: limit.maximum, ..limit },
     )
     .ok();
-    let (farm, nobody) = rest::farm_with_web(Plan::default().agents(0));
+    let (farm, anonymous) = rest::farm_with_web(Plan::default().agents(0));
     farm.project("web");
-    let admit = |_| nobody.admitted(&rest::device_link(&farm, &farm.admin_context()));
+    let admit = |_| anonymous.admitted(&rest::device_link(&farm, &farm.admin_context()));
     let browsers: Vec<_> = (0..DEVICES).map(admit).collect();
     let launch = |count| {
         browsers[0]
@@ -62,7 +62,8 @@ pub fn thousand(effort: Effort) -> Vec<Figure> {
     let open = |browser: &rest::Rest| runtime.spawn(page(client.clone(), browser.clone(), counts.clone()));
     let pages: Vec<_> = browsers.iter().cycle().take(PAGES as usize).map(open).collect();
     eventually_true("every page's first answer", SOON, || counts.loaded.load(Ordering::Relaxed) >= PAGES);
-    let (began, before, heard) = (Instant::now(), cpu_time(node), counts.answers.load(Ordering::Relaxed));
+    let (began, before, answers_before) =
+        (Instant::now(), cpu_time(node), counts.answers.load(Ordering::Relaxed));
     while began.elapsed() < Duration::from_secs(effort.seconds(10)) {
         launch(1);
         std::thread::sleep(CHANGE_EVERY);
@@ -74,7 +75,7 @@ pub fn thousand(effort: Effort) -> Vec<Figure> {
         Figure::new("open_pages_rss", memory_kib(node).0 as f64 / 1024.0, "MiB", "< 200 MiB"),
         Figure::new(
             "open_pages_answers",
-            (counts.answers.load(Ordering::Relaxed) - heard) as f64 / seconds,
+            (counts.answers.load(Ordering::Relaxed) - answers_before) as f64 / seconds,
             "1/s",
             "",
         ),

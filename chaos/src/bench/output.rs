@@ -115,7 +115,7 @@ fn viewed(farm: &LocalFarm, go: &std::path::Path) -> (u64, Duration) {
     measured
 }
 
-/// Output of one runner to one viewer through shim, agent and node, against a bare read loop on a terminal.
+/// Measures the throughput of a runner's output to an attached client, compared with reading a PTY directly.
 #[must_use]
 pub fn flood() -> Vec<Figure> {
     let farm = LocalFarm::start();

@@ -19,7 +19,7 @@ pub fn in_a_browser() -> Vec<Figure> {
         client.shows("ready");
         output::echo_samples(&client).p50()
     };
-    // The page needs the detached client's control of the keyboard to be released, and waits for `ready` on the screen.
+    // The page waits for `ready` on the screen. Sending it succeeds once the last client has released the keyboard.
     farm.cli_until_ok(&["send", &runner, "ready"]);
     let printed = crate::page::drive(&farm, &farm.endpoints(), "bench", &[&runner, &chat]);
     let figures: Value =

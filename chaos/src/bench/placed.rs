@@ -13,7 +13,7 @@ use crate::bench::idle_agents::nodes_cpu;
 use crate::bench::sides::{SET_UP, runtime};
 use crate::bench::{Effort, Figure, launch};
 use crate::farm::{LocalFarm, Node, Plan};
-use crate::swarm::{Behaviour, Counters, Swarm, Wish, join};
+use crate::swarm::{Behaviour, Counters, Settings, Swarm, join};
 
 const HOSTS: usize = 100;
 /// Slots per host, enough for all runners.
@@ -62,7 +62,7 @@ async fn measure(farm: &LocalFarm, total: u32, timed: Timed) -> anyhow::Result<(
     let ids: Vec<String> = hosts.iter().map(|host| host.id.clone()).collect();
     let nodes: Vec<_> = farm.nodes.iter().map(Node::quic).collect();
     let behaviour = if timed == Timed::Placement { Behaviour::Runs } else { Behaviour::Ends };
-    let swarm = Swarm::start(hosts, &nodes, behaviour, Wish { node: None, pauses: true }, SET_UP).await?;
+    let swarm = Swarm::start(hosts, &nodes, behaviour, Settings { node: None, pauses: true }, SET_UP).await?;
     let channel = api::connect(&context).await?;
     launch::project(&channel, "/tmp").await?;
     if timed == Timed::Placement {

@@ -1,16 +1,16 @@
 //! Benchmarks linearizable reads of one record, compared with etcd in the same run.
 
-use crate::bench::sides::{Aims, Ours, REPETITIONS, Runs, compared, etcd, etcd_readers, runtime};
+use crate::bench::sides::{OurCluster, REPETITIONS, Runs, Targets, compared, etcd, etcd_readers, runtime};
 use crate::bench::{Effort, Figure};
 use crate::load::Span;
 
-const AIMS: Aims = Aims { rate: ">= 6x", p50: "", p99: "<= 0.5x" };
+const AIMS: Targets = Targets { rate: ">= 6x", p50: "", p99: "<= 0.5x" };
 
 /// Reads of 64 and 512 clients from the leader.
 #[must_use]
 pub fn linearizable(effort: Effort) -> Vec<Figure> {
     let runtime = runtime();
-    let ours = Ours::start(&runtime);
+    let ours = OurCluster::start(&runtime);
     let peer = etcd(&runtime);
     let span = Span::seconds(effort.seconds(2));
     let mut figures = Vec::new();

@@ -10,14 +10,14 @@ use crate::bench::sides::{SET_UP, runtime};
 use crate::bench::{Effort, Figure};
 use crate::farm::{LocalFarm, Node, Plan};
 use crate::processes::{udp_drops, udp_drops_at};
-use crate::swarm::{Behaviour, Counters, Swarm, Wish, join};
+use crate::swarm::{Behaviour, Counters, Settings, Swarm, join};
 
 const AGENTS: usize = 2000;
 const SLOTS: u32 = 10;
 /// How often the agents switch nodes. Each switch gives one sample.
 const MOVES: usize = 4;
 /// The pause between switches, which lets the old connections finish closing.
-const REST: Duration = Duration::from_secs(2);
+const PAUSE: Duration = Duration::from_secs(2);
 const BOUND: Duration = Duration::from_secs(60);
 
 /// Two thousand agents move between two followers.
@@ -29,7 +29,7 @@ pub fn to_one_node(_: Effort) -> Vec<Figure> {
     let at_nodes = || farm.nodes.iter().map(|node| udp_drops_at(node.quic().port())).sum::<u64>();
     let (drops, drops_at_nodes) = (udp_drops(), at_nodes());
     let runtime = runtime();
-    let Moves { times, handshakes, in_vain, cpu } =
+    let Moves { times, handshakes, failed_attempts, cpu } =
         runtime.block_on(moves(&farm, &followers)).expect("move the agents");
     let dropped = udp_drops().saturating_sub(drops);
     let dropped_at_nodes = at_nodes().saturating_sub(drops_at_nodes);
@@ -40,7 +40,7 @@ pub fn to_one_node(_: Effort) -> Vec<Figure> {
         Figure::new("rehome_2000", median(times), "s", "<= 2.5 s"),
         Figure::new("rehome_2000_worst", worst, "s", ""),
         Figure::new("rehome_handshake_p99", handshakes.p99(), "ms", "<= 100 ms"),
-        Figure::new("rehome_tries_in_vain", count(in_vain), "count", ""),
+        Figure::new("rehome_tries_in_vain", count(failed_attempts), "count", ""),
         Figure::new("rehome_node_cpu", each, "us an agent", ""),
         Figure::new("rehome_udp_drops", count(dropped), "count", "0"),
         Figure::new("rehome_udp_drops_of_nodes", count(dropped_at_nodes), "count", ""),
@@ -52,7 +52,7 @@ struct Moves {
     times: Vec<f64>,
     handshakes: Samples,
     /// Connection attempts that did not end in a renewed lease.
-    in_vain: u64,
+    failed_attempts: u64,
     /// The nodes' total CPU time for all switches.
     cpu: Duration,
 }
@@ -61,14 +61,14 @@ async fn moves(farm: &LocalFarm, followers: &[usize]) -> anyhow::Result<Moves> {
     let servers: Vec<String> = farm.nodes.iter().map(Node::join_server).collect();
     let hosts = join::hosts(&farm.admin_context(), &servers, "agent", AGENTS, SLOTS).await?;
     let nodes: Vec<_> = farm.nodes.iter().map(Node::quic).collect();
-    let wish = |at: usize| Wish { node: Some(followers[at % followers.len()]), pauses: true };
-    let swarm = Swarm::start(hosts, &nodes, Behaviour::Runs, wish(0), SET_UP).await?;
+    let settings = |at: usize| Settings { node: Some(followers[at % followers.len()]), pauses: true };
+    let swarm = Swarm::start(hosts, &nodes, Behaviour::Runs, settings(0), SET_UP).await?;
     let (mut times, mut handshakes, mut cpu) = (Vec::new(), Samples::default(), Duration::ZERO);
     let refused = Counters::read(&swarm.counters.refused);
     for at in 1..=MOVES {
-        tokio::time::sleep(REST).await;
+        tokio::time::sleep(PAUSE).await;
         let before = nodes_cpu(farm);
-        swarm.wish(wish(at));
+        swarm.set_settings(settings(at));
         let wanted = (at * AGENTS) as u64;
         let all = |counters: &Counters| Counters::read(&counters.moved) >= wanted;
         times.push(swarm.until("all agents to have moved", BOUND, all).await?.as_secs_f64());
@@ -76,6 +76,6 @@ async fn moves(farm: &LocalFarm, followers: &[usize]) -> anyhow::Result<Moves> {
         let moved = std::mem::take(&mut *swarm.counters.moves.lock().unwrap_or_else(PoisonError::into_inner));
         moved.iter().for_each(|moved| handshakes.push(moved.handshake));
     }
-    let in_vain = Counters::read(&swarm.counters.refused) - refused;
-    Ok(Moves { times, handshakes, in_vain, cpu })
+    let failed_attempts = Counters::read(&swarm.counters.refused) - refused;
+    Ok(Moves { times, handshakes, failed_attempts, cpu })
 }

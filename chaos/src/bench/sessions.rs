@@ -18,7 +18,7 @@ use crate::sessions::{SessionFarm, TIMEOUT};
 
 const IDLE: [&str; 2] = ["sleep", "100000"];
 
-fn place(farm: &SessionFarm, name: &str) -> PathBuf {
+fn session_directory(farm: &SessionFarm, name: &str) -> PathBuf {
     farm.agents[farm.host_of(name)].data.join("sessions").join(text(&farm.session(name), "id"))
 }
 
@@ -49,7 +49,8 @@ pub fn conversation() -> Vec<Figure> {
         farm.await_session(&name, "idle", |session| session["state"] == "idle");
         moves.push(began.elapsed());
     }
-    let file = farm.laptop(&format!("ls {}/agent/projects/*/*.jsonl", place(&farm, &name).display()));
+    let file =
+        farm.laptop(&format!("ls {}/agent/projects/*/*.jsonl", session_directory(&farm, &name).display()));
     for n in 0..100 {
         // Vary the delay, so that the samples do not synchronise with the agent's polling.
         std::thread::sleep(Duration::from_millis(n * 37 % 200));
@@ -91,7 +92,8 @@ pub fn checkpoints() -> Vec<Figure> {
     let bytes = || farm.session("web-1")["checkpoint"]["bytes"].as_f64().unwrap_or(0.0);
     farm.await_session("web-1", "running", |session| session["state"] == "running");
     store();
-    let (tree, before, mut times) = (place(&farm, "web-1").join("tree"), bytes(), Samples::default());
+    let (tree, before, mut times) =
+        (session_directory(&farm, "web-1").join("tree"), bytes(), Samples::default());
     for n in 1..=10 {
         append(&tree.join(format!("d{n}/f1")), "changed");
         times.push(store());
@@ -155,16 +157,16 @@ pub fn first_checkpoint() -> Vec<Figure> {
 #[must_use]
 pub fn search() -> Vec<Figure> {
     let farm = SessionFarm::start(Plan::default(), 0);
-    let mut dice = 1_u64;
+    let mut random_state = 1_u64;
     let mut word = || {
-        dice = dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        format!("w{} ", (dice >> 48) >> ((dice >> 32) % 16))
+        random_state = random_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        format!("w{} ", (random_state >> 48) >> ((random_state >> 32) % 16))
     };
     for _ in 0..100 {
         let id = uuid::Uuid::new_v4().to_string();
-        let said = (0..10_000)
+        let texts = (0..10_000)
             .map(|n| if n == 9999 { "finally".into() } else { (0..12).map(|_| word()).collect::<String>() });
-        let lines: Vec<_> = (0..).zip(said).map(|(n, words)| answer(&id, n, &words).to_string()).collect();
+        let lines: Vec<_> = (0..).zip(texts).map(|(n, words)| answer(&id, n, &words).to_string()).collect();
         let file = farm.path(&format!("{id}.jsonl"));
         fs::write(&file, lines.join("\n") + "\n").expect("write a conversation");
         farm.cli(&["sessions", "import", "--no-files", &file.to_string_lossy()]).ok();

@@ -51,14 +51,14 @@ pub fn connections(clients: usize) -> usize {
 
 /// A three-node Stratavore cluster with the hosts and projects that serve as keys.
 #[derive(Debug)]
-pub struct Ours {
+pub struct OurCluster {
     /// The processes.
     pub farm: LocalFarm,
     /// Ids of the hosts that are labelled.
     pub hosts: Vec<String>,
 }
 
-impl Ours {
+impl OurCluster {
     /// Starts three nodes and creates [`KEYS`] hosts and projects.
     ///
     /// # Panics
@@ -143,12 +143,12 @@ pub fn project(name: &str) -> v1::CreateProjectRequest {
 /// Generates one client's request ids as version 7 UUIDs, from the time, a client id and a counter. Asking the kernel
 /// for random bytes each time would take 5% of the load generator's time.
 #[derive(Clone, Debug)]
-struct Ids {
+struct RequestIds {
     client: [u8; 16],
     count: u32,
 }
 
-impl Ids {
+impl RequestIds {
     fn new() -> Self {
         Self { client: uuid::Uuid::new_v4().into_bytes(), count: 0 }
     }
@@ -168,14 +168,14 @@ impl Ids {
 pub struct LabelWriter {
     client: HostServiceClient<Channel>,
     host: String,
-    ids: Ids,
+    ids: RequestIds,
 }
 
 impl LabelWriter {
     /// Creates a writer that uses `channel`.
     #[must_use]
     pub fn new(channel: Channel, host: String) -> Self {
-        Self { client: HostServiceClient::new(channel), host, ids: Ids::new() }
+        Self { client: HostServiceClient::new(channel), host, ids: RequestIds::new() }
     }
 }
 
@@ -234,14 +234,14 @@ fn etcd_key(at: usize) -> Vec<u8> {
 pub struct EtcdWriter {
     client: EtcdClient,
     key: Vec<u8>,
-    ids: Ids,
+    ids: RequestIds,
 }
 
 impl EtcdWriter {
     /// Creates a writer that uses `channel`.
     #[must_use]
     pub fn new(channel: Channel, key: Vec<u8>) -> Self {
-        Self { client: EtcdClient::new(channel), key, ids: Ids::new() }
+        Self { client: EtcdClient::new(channel), key, ids: RequestIds::new() }
     }
 }
 
@@ -304,7 +304,7 @@ impl Runs {
 
     /// The median of one figure; `None` when nothing was run.
     #[must_use]
-    pub fn middle(&self, of: impl Fn(&Load) -> f64) -> Option<f64> {
+    pub fn median_of(&self, of: impl Fn(&Load) -> f64) -> Option<f64> {
         (!self.0.is_empty()).then(|| median(self.0.iter().map(|(load, _)| of(load))))
     }
 
@@ -317,7 +317,7 @@ impl Runs {
 
 /// The targets of a comparison. A figure with an empty target is only reported.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Aims {
+pub struct Targets {
     /// Target ratio of our rate to theirs.
     pub rate: &'static str,
     /// Target ratio of our median time to theirs.
@@ -328,12 +328,12 @@ pub struct Aims {
 
 /// Figures of both sides under one name, and their ratios.
 #[must_use]
-pub fn compared(name: &str, ours: &Runs, etcd: &Runs, aims: Aims) -> Vec<Figure> {
+pub fn compared(name: &str, ours: &Runs, etcd: &Runs, aims: Targets) -> Vec<Figure> {
     type Of = fn(&Runs) -> Option<f64>;
     let parts: [(&str, &str, Of, &str); 4] = [
-        ("rate", "1/s", |runs| runs.middle(|load| load.rate), aims.rate),
-        ("p50", "ms", |runs| runs.middle(|load| load.p50), aims.p50),
-        ("p99", "ms", |runs| runs.middle(|load| load.p99), aims.p99),
+        ("rate", "1/s", |runs| runs.median_of(|load| load.rate), aims.rate),
+        ("p50", "ms", |runs| runs.median_of(|load| load.p50), aims.p50),
+        ("p99", "ms", |runs| runs.median_of(|load| load.p99), aims.p99),
         ("cpu", "us", Runs::cpu, ""),
     ];
     let mut figures = Vec::new();

@@ -8,7 +8,7 @@ use crate::ran::run;
 /// Runs of the command.
 const RUNS: usize = 100;
 
-/// Wall time of `stratavore status`, exec to exit.
+/// Measures the wall time of `stratavore status` from its start to its exit.
 #[must_use]
 pub fn wall() -> Vec<Figure> {
     let farm = LocalFarm::start();

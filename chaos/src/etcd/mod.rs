@@ -32,7 +32,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 const QUOTA_BYTES: &str = "8589934592";
 
 /// Name of the files with the credentials that every member and client presents.
-const SHOWN: &str = "member";
+const CREDENTIALS_NAME: &str = "member";
 
 #[derive(Debug)]
 struct Member {
@@ -82,7 +82,7 @@ impl EtcdCluster {
         let directory = tempfile::Builder::new().prefix("svx-etcd-").tempdir_in("/tmp");
         let directory = directory.expect("make a temporary directory");
         let credentials = certify().expect("make a certificate");
-        credentials.save(directory.path(), SHOWN).expect("write a certificate");
+        credentials.save(directory.path(), CREDENTIALS_NAME).expect("write a certificate");
         let members = (0..MEMBERS).map(|_| Member { ports: Ports::free(), process: None }).collect();
         let mut cluster = Self { directory, credentials, members };
         (0..MEMBERS).for_each(|at| cluster.spawn(at));
@@ -115,11 +115,11 @@ impl EtcdCluster {
         command.args(["--initial-cluster-state", "new", "--initial-cluster"]).arg(all.join(","));
         command.args(["--quota-backend-bytes", QUOTA_BYTES]);
         let file = |name: &str| self.directory.path().join(name);
-        for whose in ["", "peer-"] {
-            command.arg(format!("--{whose}client-cert-auth"));
-            command.arg(format!("--{whose}trusted-ca-file")).arg(file("ca.crt"));
-            command.arg(format!("--{whose}cert-file")).arg(file(&format!("{SHOWN}.crt")));
-            command.arg(format!("--{whose}key-file")).arg(file(&format!("{SHOWN}.key")));
+        for flag_prefix in ["", "peer-"] {
+            command.arg(format!("--{flag_prefix}client-cert-auth"));
+            command.arg(format!("--{flag_prefix}trusted-ca-file")).arg(file("ca.crt"));
+            command.arg(format!("--{flag_prefix}cert-file")).arg(file(&format!("{CREDENTIALS_NAME}.crt")));
+            command.arg(format!("--{flag_prefix}key-file")).arg(file(&format!("{CREDENTIALS_NAME}.key")));
         }
         let log = self.directory.path().join(format!("e{at}.log"));
         self.members[at].process = Some(Spawned::start(&name(at), &mut command, &log));

@@ -8,7 +8,7 @@ use crate::api;
 use super::LocalFarm;
 
 /// The number of concurrent calls.
-const TOGETHER: usize = 64;
+const CONCURRENT_CALLS: usize = 64;
 
 impl LocalFarm {
     /// Writes entries until `enough` returns true. Each entry switches the runner quota of project `demo` between 10,000
@@ -23,7 +23,7 @@ impl LocalFarm {
         let client = ProjectServiceClient::new(channel);
         let mut number = 0;
         while !enough() {
-            let set = (0..TOGETHER).map(|_| {
+            let set = (0..CONCURRENT_CALLS).map(|_| {
                 number += 1;
                 let request_id = uuid::Uuid::now_v7().to_string();
                 let max_runners = 10_000 + number % 2;

@@ -71,7 +71,7 @@ impl Flood {
 pub struct Viewer {
     child: Child,
     seen: PathBuf,
-    said: PathBuf,
+    stderr_log: PathBuf,
 }
 
 impl Viewer {
@@ -82,16 +82,17 @@ impl Viewer {
     #[must_use]
     pub fn start(farm: &LocalFarm, runner: &str, endpoints: &str) -> Self {
         let tag = uuid::Uuid::new_v4().simple().to_string();
-        let (seen, said) = (farm.path(&format!("seen-{tag}")), farm.path(&format!("logs/viewer-{tag}.log")));
+        let (seen, stderr_log) =
+            (farm.path(&format!("seen-{tag}")), farm.path(&format!("logs/viewer-{tag}.log")));
         let arguments = ["--cluster", endpoints, "attach", runner, "--observe", "--from-start"];
         let child = farm
             .cli_command_as(&farm.admin_context(), &arguments)
             .stdin(Stdio::null())
             .stdout(File::create(&seen).expect("a file for the output"))
-            .stderr(File::create(&said).expect("a file for the talk"))
+            .stderr(File::create(&stderr_log).expect("a file for the talk"))
             .spawn()
             .expect("start a viewer");
-        Self { child, seen, said }
+        Self { child, seen, stderr_log }
     }
 
     /// What has arrived so far.
@@ -109,12 +110,12 @@ impl Viewer {
         let wanted = self.seen().len() + bytes;
         eventually(&format!("{bytes} more bytes at the viewer"), SOON, || {
             let seen = self.seen().len();
-            if seen >= wanted { Ok(()) } else { Err(format!("{seen} of {wanted}; {}", self.said())) }
+            if seen >= wanted { Ok(()) } else { Err(format!("{seen} of {wanted}; {}", self.stderr_log())) }
         });
     }
 
-    fn said(&self) -> String {
-        fs::read_to_string(&self.said).unwrap_or_default()
+    fn stderr_log(&self) -> String {
+        fs::read_to_string(&self.stderr_log).unwrap_or_default()
     }
 
     /// After the runner has ended: waits until the viewer exits, and checks that it saw every line once.
@@ -125,7 +126,7 @@ impl Viewer {
     pub fn saw_everything(mut self) {
         eventually("the viewer to see the total", SOON, || {
             let seen = self.seen();
-            total(&seen).ok_or_else(|| format!("{} bytes; {}", seen.len(), self.said()))
+            total(&seen).ok_or_else(|| format!("{} bytes; {}", seen.len(), self.stderr_log()))
         });
         eventually_true("the viewer to end", SOON, || {
             self.child.try_wait().is_ok_and(|ended| ended.is_some())

@@ -17,7 +17,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// In the short form, pauses after an acknowledged launch for this many times as long as it took, since the rest of the test needs the
 /// processors too.
-const REST: u32 = 4;
+const PAUSE_FACTOR: u32 = 4;
 
 /// Launches runners until `enough` is set, and returns the ids of the acknowledged ones.
 fn launches(mut command: impl FnMut() -> std::process::Command, enough: &AtomicBool) -> BTreeSet<String> {
@@ -26,7 +26,7 @@ fn launches(mut command: impl FnMut() -> std::process::Command, enough: &AtomicB
         let ran = run(&mut command());
         if ran.code == Some(0) {
             ids.extend(ran.items("RunnerList").iter().map(|runner| text(runner, "id")));
-            std::thread::sleep(survival::either(ran.took * REST, Duration::ZERO));
+            std::thread::sleep(survival::either(ran.took * PAUSE_FACTOR, Duration::ZERO));
         } else {
             std::thread::sleep(PAUSE);
         }
@@ -44,7 +44,7 @@ impl LocalFarm {
         }
         let acknowledged = self.under_launches(|farm| {
             for round in 1..=survival::rounds() {
-                survival::tell(round);
+                survival::print_round(round);
                 faults(farm);
             }
         });
@@ -83,7 +83,7 @@ impl LocalFarm {
         }
     }
 
-    /// Checks that launches are known and have run.
+    /// Checks that all acknowledged launches are listed and have run.
     ///
     /// # Panics
     /// When there are hardly any, one is lost, or one has not run within a minute.

@@ -79,13 +79,13 @@ impl Telegram {
             let result = match method {
                 "sendMessage" => shared.lock().send(body),
                 "getUpdates" => {
-                    let looks = if body["timeout"] == 0 { 1 } else { 50 };
-                    let look = |_| {
+                    let polls = if body["timeout"] == 0 { 1 } else { 50 };
+                    let poll = |_| {
                         std::thread::sleep(Duration::from_millis(20));
                         let updates = shared.lock().unconfirmed(body["offset"].as_u64().unwrap_or_default());
                         Some(updates).filter(|updates| !updates.is_empty())
                     };
-                    Some((0..looks).find_map(look).unwrap_or_default().into())
+                    Some((0..polls).find_map(poll).unwrap_or_default().into())
                 }
                 "answerCallbackQuery" => {
                     shared.lock().notes.push(body);
@@ -135,11 +135,11 @@ impl Telegram {
     }
 
     #[track_caller]
-    fn await_message(&self, words: &str, is_so: impl Fn(&Value) -> bool) -> Value {
+    fn await_message(&self, words: &str, condition: impl Fn(&Value) -> bool) -> Value {
         eventually(&format!("a Telegram message with {words:?}"), SOON * 3, || {
             let messages = self.messages();
             let fits = |message: &&Value| {
-                message["text"].as_str().is_some_and(|text| text.contains(words)) && is_so(message)
+                message["text"].as_str().is_some_and(|text| text.contains(words)) && condition(message)
             };
             messages.iter().find(fits).cloned().ok_or_else(|| format!("{messages:#?}"))
         })

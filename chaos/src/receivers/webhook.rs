@@ -23,7 +23,7 @@ pub enum Behaviour {
 }
 
 #[derive(Debug, Default)]
-struct Seen {
+struct State {
     behaviour: Behaviour,
     requests: Vec<(Request, Behaviour)>,
 }
@@ -31,7 +31,7 @@ struct Seen {
 #[derive(Debug)]
 pub struct Webhook {
     pub url: String,
-    seen: Shared<Seen>,
+    state: Shared<State>,
 }
 
 impl Webhook {
@@ -42,13 +42,13 @@ impl Webhook {
 
     #[must_use]
     pub fn start() -> Self {
-        let seen = Shared::<Seen>::default();
-        let shared = seen.clone();
+        let state = Shared::<State>::default();
+        let shared = state.clone();
         let url = server::start(move |request, stream| {
             let behaviour = {
-                let mut seen = shared.lock();
-                let behaviour = seen.behaviour.clone();
-                seen.requests.push((request, behaviour.clone()));
+                let mut state = shared.lock();
+                let behaviour = state.behaviour.clone();
+                state.requests.push((request, behaviour.clone()));
                 behaviour
             };
             match behaviour {
@@ -58,24 +58,25 @@ impl Webhook {
                 Behaviour::Redirect(to) => respond(stream, 307, &format!("Location: {to}\r\n"), Self::BODY),
             }
         });
-        Self { url: format!("{url}{}", Self::PATH), seen }
+        Self { url: format!("{url}{}", Self::PATH), state }
     }
 
     pub fn behave(&self, behaviour: Behaviour) {
-        self.seen.lock().behaviour = behaviour;
+        self.state.lock().behaviour = behaviour;
     }
 
     /// Returns all received requests in order.
     #[must_use]
     pub fn requests(&self) -> Vec<Request> {
-        self.seen.lock().requests.iter().map(|(request, _)| request.clone()).collect()
+        self.state.lock().requests.iter().map(|(request, _)| request.clone()).collect()
     }
 
     /// The requests that it handled in this way.
     #[must_use]
     pub fn treated(&self, how: &Behaviour) -> Vec<Request> {
-        let seen = self.seen.lock();
-        seen.requests
+        let state = self.state.lock();
+        state
+            .requests
             .iter()
             .filter(|(_, behaviour)| behaviour == how)
             .map(|(request, _)| request.clone())

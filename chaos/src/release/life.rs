@@ -93,14 +93,14 @@ impl<'a> Life<'a> {
         life.people();
         life.hosts();
         life.nodes();
-        life.looks();
+        life.read_only_commands();
         life.refusals();
         life.seen
     }
 
     /// Runs a command that has to succeed, and remembers the fields that it prints.
     #[track_caller]
-    fn does(&mut self, command: &str, arguments: &[&str]) -> Ran {
+    fn run_and_record(&mut self, command: &str, arguments: &[&str]) -> Ran {
         let line: Vec<&str> =
             ["-o", "json"].into_iter().chain(command.split(' ')).chain(arguments.iter().copied()).collect();
         let ran = self.farm.cli(&line).ok();
@@ -120,7 +120,7 @@ impl<'a> Life<'a> {
     #[track_caller]
     fn launch(&mut self, name: &str, flags: &[&str], command: &[&str]) {
         let line = [&["web", "--detach", "--name", name], flags, &["--"], command].concat();
-        self.does("launch", &line);
+        self.run_and_record("launch", &line);
     }
 
     /// Waits until the runner of that name is in that state.
@@ -136,14 +136,14 @@ impl<'a> Life<'a> {
 
     fn projects(&mut self) {
         let web = ["web", "--path", "/tmp", "--max-runners", "40", "--"];
-        self.does("new", &[&web[..], &ENDLESS].concat());
+        self.run_and_record("new", &[&web[..], &ENDLESS].concat());
         for name in LIKE_COMMANDS {
-            self.does("new", &[name, "--path", "/tmp"]);
+            self.run_and_record("new", &[name, "--path", "/tmp"]);
         }
-        self.does("new", &["narrow", "--path", "/tmp", "--max-runners", "2"]);
-        self.does("quotas set", &["narrow", "max-runners", "1"]);
+        self.run_and_record("new", &["narrow", "--path", "/tmp", "--max-runners", "2"]);
+        self.run_and_record("quotas set", &["narrow", "max-runners", "1"]);
         for command in ["projects", "quotas", "quotas list"] {
-            self.does(command, &[]);
+            self.run_and_record(command, &[]);
         }
     }
 
@@ -156,9 +156,9 @@ impl<'a> Life<'a> {
         self.launch("again", &["--restart", "on-failure"], &["sh", "-c", "echo once more; exit 7"]);
         self.launch("killed", &[], &ENDLESS);
         self.await_state("killed", "running");
-        self.does("kill", &["killed"]);
+        self.run_and_record("kill", &["killed"]);
         for name in ["well", "badly", "crashed", "missing", "nowhere", "again"] {
-            self.does("wait", &[name]);
+            self.run_and_record("wait", &[name]);
         }
         let ran = self.farm.cli(&["wait", "badly", "--propagate-exit"]);
         self.ended(ran, 3, "wait --propagate-exit, as the command did");
@@ -177,11 +177,11 @@ impl<'a> Life<'a> {
         for name in ["kept", "stopped", "sized", "steady", "restarted"] {
             self.await_state(name, "running");
         }
-        self.does("restart", &["restarted"]);
+        self.run_and_record("restart", &["restarted"]);
         self.await_state("restarted", "running");
         let two = ["narrow", "--count", "2", "--detach", "--host", HOSTS[0], "--"];
-        self.does("launch", &[&two[..], &ENDLESS].concat());
-        self.does("send", &["kept", "typed", "--key", "enter"]);
+        self.run_and_record("launch", &[&two[..], &ENDLESS].concat());
+        self.run_and_record("send", &["kept", "typed", "--key", "enter"]);
         eventually_true("output to be stored", SOON, || {
             self.farm.cli(&["logs", "kept"]).ok().stdout.contains("it lives")
         });
@@ -194,7 +194,7 @@ impl<'a> Life<'a> {
             ("explain", &["waits"][..]),
             ("wait", &["kept", "--for", "running"][..]),
         ] {
-            self.does(command, arguments);
+            self.run_and_record(command, arguments);
         }
     }
 
@@ -213,17 +213,17 @@ impl<'a> Life<'a> {
         self.farm
             .bare(&["--context", "second", "launch", "web", "--detach", "--name", "theirs", "--", "true"])
             .ok();
-        self.does("wait", &["theirs"]);
-        self.does("token create", &["--role", "host", "--label", "zone=a"]);
-        let tokens = self.does("token list", &[]).items("TokenList");
+        self.run_and_record("wait", &["theirs"]);
+        self.run_and_record("token create", &["--role", "host", "--label", "zone=a"]);
+        let tokens = self.run_and_record("token list", &[]).items("TokenList");
         let unused = tokens.iter().find(|token| token["state"] == "unused").expect("an unused token");
-        self.does("token revoke", &[&text(unused, "id")]);
-        self.does("token create", &["--role", "node", "--ttl", "300s"]);
+        self.run_and_record("token revoke", &[&text(unused, "id")]);
+        self.run_and_record("token create", &["--role", "node", "--ttl", "300s"]);
     }
 
     fn hosts(&mut self) {
         let [_, drained, silent, leaves, dead] = HOSTS;
-        self.does("hosts label", &[drained, "gpu=yes", "zone=a"]);
+        self.run_and_record("hosts label", &[drained, "gpu=yes", "zone=a"]);
         for (host, name) in
             [(drained, "moves"), (silent, "astray"), (silent, "given-up"), (leaves, "goes"), (dead, "lost")]
         {
@@ -234,16 +234,16 @@ impl<'a> Life<'a> {
             let at = HOSTS.iter().position(|name| *name == host).expect("a host");
             self.farm.kill_agent(at);
         }
-        self.does("hosts cordon", &[drained]);
-        self.does("hosts uncordon", &[drained]);
-        self.does("hosts drain", &[drained]);
-        self.does("hosts remove", &[leaves, "--force"]);
+        self.run_and_record("hosts cordon", &[drained]);
+        self.run_and_record("hosts uncordon", &[drained]);
+        self.run_and_record("hosts drain", &[drained]);
+        self.run_and_record("hosts remove", &[leaves, "--force"]);
         for name in ["astray", "given-up", "lost"] {
             self.await_state(name, "lost");
         }
-        self.does("runners declare-dead", &["given-up", "--yes"]);
-        self.does("hosts declare-dead", &[dead, "--yes"]);
-        self.does("hosts", &["--all"]);
+        self.run_and_record("runners declare-dead", &["given-up", "--yes"]);
+        self.run_and_record("hosts declare-dead", &[dead, "--yes"]);
+        self.run_and_record("hosts", &["--all"]);
     }
 
     /// One node joins, another leaves, the control plane has a planned outage, and a backup is made.
@@ -251,19 +251,19 @@ impl<'a> Life<'a> {
         let leaving = self.farm.follower();
         let id = self.farm.node_id(leaving);
         add_node(self.farm, 4);
-        self.does("cluster remove", &[&id]);
+        self.run_and_record("cluster remove", &[&id]);
         let mut left = self.farm.nodes.remove(leaving);
         left.process.as_mut().expect("a started node").wait();
         self.farm.await_voters(3);
-        self.does("cluster transfer-leader", &[]);
-        self.does("cluster maintenance", &["--for", "10m"]);
-        self.does("cluster maintenance", &["--end"]);
-        self.does("cluster finalize", &[]);
+        self.run_and_record("cluster transfer-leader", &[]);
+        self.run_and_record("cluster maintenance", &["--for", "10m"]);
+        self.run_and_record("cluster maintenance", &["--end"]);
+        self.run_and_record("cluster finalize", &[]);
         let backup = self.farm.path("backup");
-        self.does("cluster snapshot", &[&backup.to_string_lossy()]);
+        self.run_and_record("cluster snapshot", &[&backup.to_string_lossy()]);
     }
 
-    fn looks(&mut self) {
+    fn read_only_commands(&mut self) {
         for command in [
             "status",
             "status --stale",
@@ -279,7 +279,7 @@ impl<'a> Life<'a> {
             "context list",
             "version",
         ] {
-            self.does(command, &[]);
+            self.run_and_record(command, &[]);
         }
     }
 

@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_or_another_is_named_and_additions_are_free() {
+    fn missing_or_changed_lines_are_reported_and_additions_are_allowed() {
         let first = promises("commands", &["tool run", "tool run --fast"]);
         assert!(
             first.broken(&promises("commands", &["tool run", "tool run --fast", "tool stop"])).is_empty()
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn metrics_are_told_by_name_type_and_labels() {
+    fn metrics_are_described_by_name_type_and_labels() {
         assert_eq!(of_metric("# TYPE runners gauge").as_deref(), Some("runners gauge"));
         assert_eq!(
             of_metric("runners{state=\"a,b\",host=\"x\"} 3").as_deref(),

@@ -16,11 +16,11 @@ use crate::api;
 const REFLECTION: &str = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo";
 
 /// The agent protocol's file. It declares no service, so it must be requested by name.
-const OF_AGENTS: &str = "stratavore/v1/agent.proto";
+const AGENT_PROTO: &str = "stratavore/v1/agent.proto";
 
 /// A reflection request. Exactly one field is set.
 #[derive(Clone, PartialEq, Message)]
-struct Question {
+struct ReflectionRequest {
     #[prost(string, optional, tag = "3")]
     file: Option<String>,
     #[prost(string, optional, tag = "4")]
@@ -30,7 +30,7 @@ struct Question {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Answer {
+struct ReflectionResponse {
     #[prost(message, optional, tag = "4")]
     files: Option<Files>,
     #[prost(message, optional, tag = "6")]
@@ -61,15 +61,22 @@ struct Service {
 /// It does not answer.
 pub(super) async fn known(context: &Path) -> anyhow::Result<BTreeSet<String>> {
     let channel = api::connect(context).await?;
-    let services = ask(&channel, Question { services: Some("*".to_owned()), ..Question::default() }).await?;
+    let services =
+        ask(&channel, ReflectionRequest { services: Some("*".to_owned()), ..ReflectionRequest::default() })
+            .await?;
     let services = services.services.context("no list of services")?.service;
     let mut files = BTreeMap::new();
     for service in services.iter().filter(|service| service.name.starts_with("stratavore.")) {
-        let question = Question { file_with: Some(service.name.clone()), ..Question::default() };
+        let question =
+            ReflectionRequest { file_with: Some(service.name.clone()), ..ReflectionRequest::default() };
         collect(&channel, question, &mut files).await?;
     }
-    collect(&channel, Question { file: Some(OF_AGENTS.to_owned()), ..Question::default() }, &mut files)
-        .await?;
+    collect(
+        &channel,
+        ReflectionRequest { file: Some(AGENT_PROTO.to_owned()), ..ReflectionRequest::default() },
+        &mut files,
+    )
+    .await?;
     if files.is_empty() {
         bail!("the node names no service of its own");
     }
@@ -79,7 +86,7 @@ pub(super) async fn known(context: &Path) -> anyhow::Result<BTreeSet<String>> {
 /// Adds the requested file and its transitive imports to `files`.
 async fn collect(
     channel: &Channel,
-    question: Question,
+    question: ReflectionRequest,
     files: &mut BTreeMap<String, FileDescriptorProto>,
 ) -> anyhow::Result<()> {
     let mut open = vec![question];
@@ -89,7 +96,12 @@ async fn collect(
             let file = FileDescriptorProto::decode(bytes.as_slice())?;
             let ours = |name: &&String| name.starts_with("stratavore/") && !files.contains_key(*name);
             let further = file.dependency.iter().filter(ours);
-            open.extend(further.map(|name| Question { file: Some(name.clone()), ..Question::default() }));
+            open.extend(
+                further.map(|name| ReflectionRequest {
+                    file: Some(name.clone()),
+                    ..ReflectionRequest::default()
+                }),
+            );
             files.insert(file.name().to_owned(), file);
         }
     }
@@ -97,9 +109,9 @@ async fn collect(
 }
 
 /// Sends one reflection request. The RPC is streaming, but a stream of one request is encoded like a unary call.
-async fn ask(channel: &Channel, question: Question) -> anyhow::Result<Answer> {
+async fn ask(channel: &Channel, question: ReflectionRequest) -> anyhow::Result<ReflectionResponse> {
     let answer = api::call(channel.clone(), REFLECTION, Bytes::from(question.encode_to_vec())).await?;
-    Ok(Answer::decode(answer)?)
+    Ok(ReflectionResponse::decode(answer)?)
 }
 
 fn of_file(file: &FileDescriptorProto) -> Vec<String> {
@@ -152,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_file_of_the_wire_gives_lines_that_tell_a_change() {
+    fn proto_files_yield_lines_for_methods_fields_and_enum_values() {
         let set = prost_types::FileDescriptorSet::decode(stratavore_proto::DESCRIPTORS).unwrap();
         let lines: BTreeSet<String> = set.file.iter().flat_map(of_file).collect();
         for line in [

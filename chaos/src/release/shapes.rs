@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_are_named_with_what_they_hold_whoever_fills_them() {
+    fn fields_get_their_types_from_any_output_that_sets_them() {
         let mut shapes = Shapes::default();
         shapes
             .add("hosts", r#"{"items":[{"host":null,"labels":{"gpu":"yes"}}]} {"items":[{"host":"a"}]}"#)
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_field_may_be_empty_but_neither_missing_nor_another() {
+    fn a_field_may_be_null_but_not_missing_or_of_another_type() {
         let today = BTreeMap::from([("a x", "text"), ("a y", "null")]);
         assert!(
             is_kept("a x: text", &today) && is_kept("a x: null", &today) && is_kept("a y: number", &today)

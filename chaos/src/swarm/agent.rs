@@ -14,20 +14,20 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::link::{Host, Link, ended, running};
-use super::{Behaviour, Counters, Moved, Wish};
+use super::{Behaviour, Counters, Moved, Settings};
 
 /// The range of the retry delay, which doubles with jitter as in `agent/src/link/backoff.rs`.
 const WAIT_MIN: Duration = Duration::from_millis(200);
 const WAIT_MAX: Duration = Duration::from_secs(8);
 
 /// How long the agent waits for the first grant when it switches to another node.
-const TRIAL: Duration = Duration::from_secs(4);
+const FIRST_GRANT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The most round-trip time that the agent credits to a renewal, as in `agent/src/supervisor/lease.rs`.
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(250);
 
 /// Returns a random fraction of `whole`.
-fn share(whole: Duration) -> Duration {
+fn random_fraction(whole: Duration) -> Duration {
     let word = u32::try_from(uuid::Uuid::new_v4().as_u128() & 0xffff).unwrap_or(0);
     whole.mul_f64(f64::from(word) / f64::from(0x1_0000_u32))
 }
@@ -45,7 +45,7 @@ pub(super) struct Agent {
 
 /// The host's state, which outlives a connection.
 #[derive(Debug, Default)]
-struct Known {
+struct HostState {
     /// Whether the host has ever been granted a lease.
     granted: bool,
     /// The highest state index that any node has sent (rule P14 in docs/protocol.md).
@@ -71,7 +71,7 @@ impl Due {
     fn within(span: Duration, link: &Link) -> Self {
         let now = Instant::now();
         let resync = now + link.periods.resync;
-        Self { renewal: now + share(span), load: now, resync, renewed: now, idle_until: now }
+        Self { renewal: now + random_fraction(span), load: now, resync, renewed: now, idle_until: now }
     }
 
     fn next(&self, pauses: bool) -> Instant {
@@ -86,27 +86,27 @@ impl Due {
 
 impl Agent {
     /// Runs the agent forever, reconnecting whenever its link breaks.
-    pub(super) async fn run(self, mut wishes: watch::Receiver<Wish>) {
-        let mut known = Known::default();
+    pub(super) async fn run(self, mut settings_updates: watch::Receiver<Settings>) {
+        let mut state = HostState::default();
         loop {
-            let wish = *wishes.borrow_and_update();
-            let (link, _) = self.dial(self.node(wish), &known).await;
-            if self.keep(link, wish, &mut wishes, &mut known).await.is_err() {
+            let settings = *settings_updates.borrow_and_update();
+            let (link, _) = self.dial(self.node(settings), &state).await;
+            if self.run_link(link, settings, &mut settings_updates, &mut state).await.is_err() {
                 Counters::add(&self.counters.lost);
             }
         }
     }
 
-    fn node(&self, wish: Wish) -> usize {
-        wish.node.unwrap_or(self.home)
+    fn node(&self, settings: Settings) -> usize {
+        settings.node.unwrap_or(self.home)
     }
 
     /// Connects with retries until the node accepts the agent. Returns the link and its handshake time.
-    async fn dial(&self, node: usize, known: &Known) -> (Link, Duration) {
+    async fn dial(&self, node: usize, state: &HostState) -> (Link, Duration) {
         let mut ceiling = WAIT_MIN;
         loop {
-            let runners = known.runners.values().cloned().collect();
-            match Link::open(&self.endpoint, self.nodes[node], &self.host, runners, known.seen).await {
+            let runners = state.runners.values().cloned().collect();
+            match Link::open(&self.endpoint, self.nodes[node], &self.host, runners, state.seen).await {
                 Ok(link) => {
                     Counters::add(&self.counters.welcomed);
                     let handshake = link.handshake;
@@ -114,7 +114,7 @@ impl Agent {
                 }
                 Err(_) => {
                     Counters::add(&self.counters.refused);
-                    sleep(WAIT_MIN + share(ceiling - WAIT_MIN)).await;
+                    sleep(WAIT_MIN + random_fraction(ceiling - WAIT_MIN)).await;
                     ceiling = (ceiling * 2).min(WAIT_MAX);
                 }
             }
@@ -122,16 +122,16 @@ impl Agent {
     }
 
     /// Handles messages, timers and changes of settings until the link breaks.
-    async fn keep(
+    async fn run_link(
         &self,
         mut link: Link,
-        mut wish: Wish,
-        wishes: &mut watch::Receiver<Wish>,
-        known: &mut Known,
+        mut settings: Settings,
+        settings_updates: &mut watch::Receiver<Settings>,
+        state: &mut HostState,
     ) -> anyhow::Result<()> {
         let mut due = Due::within(link.periods.renew / 2, &link);
         if let Some(first) = link.first.take() {
-            self.ordered(&mut link, first, known).await?;
+            self.handle_orders(&mut link, first, state).await?;
         }
         loop {
             tokio::select! {
@@ -139,31 +139,31 @@ impl Agent {
                     let message = message?;
                     match &message {
                         Down::Grant(grant) => due.granted(grant),
-                        _ => Counters::add(&self.counters.told),
+                        _ => Counters::add(&self.counters.other_frames),
                     }
-                    self.take(&mut link, message, known).await?;
+                    self.take(&mut link, message, state).await?;
                 }
-                () = sleep_until(due.next(wish.pauses && known.runners.is_empty())) => {
-                    self.speak(&mut link, &mut due, known).await?;
+                () = sleep_until(due.next(settings.pauses && state.runners.is_empty())) => {
+                    self.send_periodic(&mut link, &mut due, state).await?;
                 }
-                Ok(()) = wishes.changed() => {
-                    let new = *wishes.borrow_and_update();
-                    if self.node(new) != self.node(wish) {
-                        let other = self.to_another(self.node(new), known).await;
+                Ok(()) = settings_updates.changed() => {
+                    let new = *settings_updates.borrow_and_update();
+                    if self.node(new) != self.node(settings) {
+                        let other = self.switch_node(self.node(new), state).await;
                         std::mem::replace(&mut link, other).close();
                         if let Some(first) = link.first.take() {
-                            self.ordered(&mut link, first, known).await?;
+                            self.handle_orders(&mut link, first, state).await?;
                         }
                     }
                     due = Due::within(link.periods.renew, &link);
-                    wish = new;
+                    settings = new;
                 }
             }
         }
     }
 
     /// Sends a renewal, and the other periodic messages that are due.
-    async fn speak(&self, link: &mut Link, due: &mut Due, known: &Known) -> anyhow::Result<()> {
+    async fn send_periodic(&self, link: &mut Link, due: &mut Due, state: &HostState) -> anyhow::Result<()> {
         let now = Instant::now();
         (due.renewed, due.renewal) = (now, now + link.periods.renew);
         Counters::add(&self.counters.renewals);
@@ -172,22 +172,22 @@ impl Agent {
             due.load = now + link.periods.load;
             let load =
                 v1::LoadReport { memory_available_bytes: 1 << 37, last_rtt_us: 1000, ..Default::default() };
-            link.say(Up::Load(load)).await?;
+            link.send_frame(Up::Load(load)).await?;
         }
         if now >= due.resync {
             due.resync = now + link.periods.resync;
-            let runners = known.runners.values().cloned().collect();
-            link.say(Up::Observed(v1::Observed { runners, full: true, seen: known.seen })).await?;
+            let runners = state.runners.values().cloned().collect();
+            link.send_frame(Up::Observed(v1::Observed { runners, full: true, seen: state.seen })).await?;
         }
         Ok(())
     }
 
     /// Connects to another node and waits until it answers a renewal. The current link stays open meanwhile (rule P17).
-    async fn to_another(&self, node: usize, known: &Known) -> Link {
+    async fn switch_node(&self, node: usize, state: &HostState) -> Link {
         let began = Instant::now();
         let (link, handshake) = loop {
-            let (mut link, handshake) = self.dial(node, known).await;
-            if let Ok(Ok(())) = timeout(TRIAL, granted(&mut link)).await {
+            let (mut link, handshake) = self.dial(node, state).await;
+            if let Ok(Ok(())) = timeout(FIRST_GRANT_TIMEOUT, granted(&mut link)).await {
                 break (link, handshake);
             }
             Counters::add(&self.counters.refused);
@@ -198,16 +198,16 @@ impl Agent {
         link
     }
 
-    async fn take(&self, link: &mut Link, message: Down, known: &mut Known) -> anyhow::Result<()> {
+    async fn take(&self, link: &mut Link, message: Down, state: &mut HostState) -> anyhow::Result<()> {
         match message {
             Down::Grant(_) => {
                 Counters::add(&self.counters.grants);
-                if !std::mem::replace(&mut known.granted, true) {
+                if !std::mem::replace(&mut state.granted, true) {
                     Counters::add(&self.counters.ready);
                 }
             }
-            Down::Desired(desired) => return self.ordered(link, desired, known).await,
-            Down::ObservedAck(ack) => known.acknowledged(ack),
+            Down::Desired(desired) => return self.handle_orders(link, desired, state).await,
+            Down::ObservedAck(ack) => state.acknowledged(ack),
             Down::Refused(refused) => anyhow::bail!("refused: {}", refused.code),
             Down::Removed(_) => anyhow::bail!("removed"),
             _ => {}
@@ -216,7 +216,12 @@ impl Agent {
     }
 
     /// Answers every start order with one report.
-    async fn ordered(&self, link: &mut Link, desired: v1::Desired, known: &mut Known) -> anyhow::Result<()> {
+    async fn handle_orders(
+        &self,
+        link: &mut Link,
+        desired: v1::Desired,
+        state: &mut HostState,
+    ) -> anyhow::Result<()> {
         let starts = desired.runners.iter().filter(|line| line.start.is_some());
         let mut reports = Vec::new();
         for line in starts {
@@ -225,14 +230,14 @@ impl Agent {
                 Behaviour::Runs => running(line, 1),
                 Behaviour::Ends => ended(line),
             };
-            known.runners.insert(key(&line.runner, line.epoch), report.clone());
+            state.runners.insert(key(&line.runner, line.epoch), report.clone());
             reports.push(report);
         }
-        known.seen = known.seen.max_by(desired.index);
+        state.seen = state.seen.max_by(desired.index);
         if reports.is_empty() {
             return Ok(());
         }
-        link.say(Up::Observed(v1::Observed { runners: reports, full: false, seen: known.seen })).await
+        link.send_frame(Up::Observed(v1::Observed { runners: reports, full: false, seen: state.seen })).await
     }
 }
 
@@ -252,7 +257,7 @@ fn key(runner: &str, epoch: Option<v1::Epoch>) -> (String, u64) {
     (runner.to_owned(), epoch.map_or(0, |epoch| epoch.index))
 }
 
-impl Known {
+impl HostState {
     /// Forgets ended runners whose reports the cluster has acknowledged.
     fn acknowledged(&mut self, ack: v1::ObservedAck) {
         for one in ack.runners {

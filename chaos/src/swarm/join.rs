@@ -38,7 +38,7 @@ pub struct Joined {
     pub credentials: Credentials,
 }
 
-struct Crowd {
+struct Joiner {
     tokens: Channel,
     admin: Credentials,
     next: AtomicUsize,
@@ -59,7 +59,7 @@ pub async fn hosts(
     count: usize,
     slots: u32,
 ) -> anyhow::Result<Vec<Joined>> {
-    let crowd = Arc::new(Crowd {
+    let joiner = Arc::new(Joiner {
         tokens: api::connect(context).await?,
         admin: api::credentials(context)?,
         next: AtomicUsize::new(0),
@@ -69,7 +69,7 @@ pub async fn hosts(
     });
     let mut workers = JoinSet::new();
     for server in servers.iter().flat_map(|server| std::iter::repeat_n(server, WORKERS_PER_NODE)) {
-        workers.spawn(crowd.clone().work(server.clone()));
+        workers.spawn(joiner.clone().work(server.clone()));
     }
     let mut all = Vec::with_capacity(count);
     while let Some(done) = workers.join_next().await {
@@ -79,7 +79,7 @@ pub async fn hosts(
     Ok(all.into_iter().map(|(_, joined)| joined).collect())
 }
 
-impl Crowd {
+impl Joiner {
     async fn work(self: Arc<Self>, server: String) -> anyhow::Result<Vec<(usize, Joined)>> {
         let mut done = Vec::new();
         loop {
@@ -124,7 +124,7 @@ async fn redeem(
         let refused = match stratavore_join::ask(server, token, &request).await {
             // The node closed the connection because of its rate limit.
             Err(JoinError::Unanswered(cause)) => cause,
-            settled => return settled.context("a host could not join"),
+            answered => return answered.context("a host could not join"),
         };
         anyhow::ensure!(Instant::now() < give_up, "no host can join: {refused}");
         sleep(PAUSE).await;

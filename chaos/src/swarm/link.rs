@@ -129,7 +129,7 @@ impl Link {
             periods: Periods::default(),
             first: None,
         };
-        link.say(Up::Hello(host.hello(runners, seen))).await?;
+        link.send_frame(Up::Hello(host.hello(runners, seen))).await?;
         match timeout(WELCOME_TIMEOUT, link.next()).await?? {
             Down::Welcome(welcome) => {
                 link.host_epoch = welcome.host_epoch;
@@ -147,7 +147,7 @@ impl Link {
     ///
     /// # Errors
     /// The link is gone.
-    pub async fn say(&mut self, message: Up) -> anyhow::Result<()> {
+    pub async fn send_frame(&mut self, message: Up) -> anyhow::Result<()> {
         Ok(frame::write(&mut self.send, &AgentMessage { message: Some(message) }).await?)
     }
 
@@ -180,7 +180,7 @@ impl Link {
             b0_ns: boottime_ns(),
             bounded_phase: self.phase,
         };
-        self.say(Up::Renewal(renewal)).await
+        self.send_frame(Up::Renewal(renewal)).await
     }
 
     /// Ends the link.

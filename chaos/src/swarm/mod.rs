@@ -30,7 +30,7 @@ const START_PAUSE: Duration = Duration::from_millis(50);
 const STARTING_MAX: u64 = 500;
 
 /// The poll interval of [`Swarm::until`].
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// How a simulated agent answers a start order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +51,7 @@ pub struct Counters {
     /// Renewals sent.
     pub renewals: AtomicU64,
     /// Frames received, other than grants.
-    pub told: AtomicU64,
+    pub other_frames: AtomicU64,
     /// Grants received.
     pub grants: AtomicU64,
     /// Links that broke or that the node closed.
@@ -104,7 +104,7 @@ impl Counters {
 
 /// Settings that apply to all agents of a swarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Wish {
+pub struct Settings {
     /// The index of the node to connect to. `None` spreads the agents evenly over the nodes.
     pub node: Option<usize>,
     /// Whether agents without runners renew less often when their grants allow it. Agents of the first release do not.
@@ -117,7 +117,7 @@ pub struct Swarm {
     /// The agents' counters.
     pub counters: Arc<Counters>,
     agents: usize,
-    wish: watch::Sender<Wish>,
+    settings: watch::Sender<Settings>,
     tasks: JoinSet<()>,
 }
 
@@ -130,12 +130,12 @@ impl Swarm {
         hosts: Vec<Joined>,
         nodes: &[SocketAddr],
         behaviour: Behaviour,
-        wish: Wish,
+        settings: Settings,
         bound: Duration,
     ) -> anyhow::Result<Self> {
-        let (sender, _) = watch::channel(wish);
+        let (sender, _) = watch::channel(settings);
         let counters = Arc::new(Counters::default());
-        let mut swarm = Self { counters, agents: hosts.len(), wish: sender, tasks: JoinSet::new() };
+        let mut swarm = Self { counters, agents: hosts.len(), settings: sender, tasks: JoinSet::new() };
         let mut endpoint = socket::endpoint()?;
         for (at, joined) in hosts.into_iter().enumerate() {
             if at % AGENTS_PER_SOCKET == AGENTS_PER_SOCKET - 1 {
@@ -149,7 +149,7 @@ impl Swarm {
                 behaviour,
                 counters: swarm.counters.clone(),
             };
-            swarm.tasks.spawn(agent.run(swarm.wish.subscribe()));
+            swarm.tasks.spawn(agent.run(swarm.settings.subscribe()));
             if at % STARTED_AT_ONCE == STARTED_AT_ONCE - 1 {
                 tokio::time::sleep(START_PAUSE).await;
                 let enough = (at as u64).saturating_sub(STARTING_MAX);
@@ -162,8 +162,8 @@ impl Swarm {
     }
 
     /// Changes the settings of all agents.
-    pub fn wish(&self, wish: Wish) {
-        self.wish.send_replace(wish);
+    pub fn set_settings(&self, settings: Settings) {
+        self.settings.send_replace(settings);
     }
 
     /// How many there are.
@@ -195,7 +195,7 @@ impl Swarm {
                 "waited {bound:?} for: {what}; seen: {:?}",
                 self.counters
             );
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(began.elapsed())
     }

@@ -20,7 +20,7 @@ const HTTP2: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// In PKCS #8 every P-256 key begins with the same bytes: version and algorithm.
 const KEY_HEAD_BYTES: usize = 27;
 
-/// The CA whose key lies somewhere in a node's log.
+/// Extracts the cluster's CA, including its key, from a node's log.
 fn ca_kept_in(node: &Path) -> Ca {
     let own = Credentials::load(&node.join("pki"), "node").expect("the node's credentials");
     let (head, length) = (&own.key().pkcs8_der()[..KEY_HEAD_BYTES], own.key().pkcs8_der().len());
@@ -57,7 +57,7 @@ async fn is_refused_everywhere(farm: &LocalFarm, who: &Credentials) {
 
 /// Runs commands until the context trusts a CA other than this one; returns that CA.
 #[track_caller]
-fn hears_of_another(farm: &LocalFarm, context: &Path, former: &Ca) -> Vec<u8> {
+fn await_new_ca(farm: &LocalFarm, context: &Path, former: &Ca) -> Vec<u8> {
     eventually("the context to trust another CA", SOON, || {
         run(&mut farm.cli_command_as(context, &["status"])).ok();
         let trusted = api::credentials(context).expect("credentials").ca_der().clone();
@@ -65,9 +65,9 @@ fn hears_of_another(farm: &LocalFarm, context: &Path, former: &Ca) -> Vec<u8> {
     })
 }
 
-/// A client connects to a server that has this certificate.
+/// Checks that a client rejects a server that presents the credentials `fake`.
 #[track_caller]
-fn is_believed_by_nobody(farm: &LocalFarm, context: &Path, fake: &Credentials) {
+fn assert_client_rejects(farm: &LocalFarm, context: &Path, fake: &Credentials) {
     // The server asks for no certificate, so any client that trusts it gets through.
     let acceptor = TlsAcceptor::from(tls::join_server(fake).expect("TLS"));
     let runtime = api::runtime();
@@ -87,7 +87,7 @@ fn trusts(pki: &Path, name: &str) -> Vec<u8> {
 }
 
 #[test]
-fn p18_what_a_removed_node_could_certify_is_worth_nothing() {
+fn p18_certificates_forged_with_a_removed_nodes_ca_key_are_refused() {
     let mut farm = Plan::default().agents(1).start();
     farm.project("demo");
     let pid = farm.pid_of(&farm.running("demo", &[], &["sleep", "1000000"]));
@@ -101,7 +101,7 @@ fn p18_what_a_removed_node_could_certify_is_worth_nothing() {
     farm.nodes[removed].process.as_mut().expect("a started node").wait();
     let ca = ca_kept_in(&farm.nodes[removed].data);
     let admin = farm.admin_context();
-    hears_of_another(&farm, &admin, &ca);
+    await_new_ca(&farm, &admin, &ca);
     assert!(farm.events().iter().any(|event| event["type"] == "cluster.ca_changed"));
 
     let cluster = api::context(&admin).expect("a context").cluster_id;
@@ -111,13 +111,13 @@ fn p18_what_a_removed_node_could_certify_is_worth_nothing() {
         }
     });
     let fake = forged(&ca, &format!("spiffe://{cluster}/node/1"));
-    is_believed_by_nobody(&farm, &admin, &fake);
+    assert_client_rejects(&farm, &admin, &fake);
     farm.try_join("late", &farm.path("late"), &unused, &[])
         .refused(4, &["another ca since the token was made"]);
 
     // The user who was away is admitted, and learns of the new CA.
-    let present = hears_of_another(&farm, &away, &ca);
-    is_believed_by_nobody(&farm, &away, &fake);
+    let present = await_new_ca(&farm, &away, &ca);
+    assert_client_rejects(&farm, &away, &fake);
 
     // Nodes and hosts start again, and new ones join.
     farm.add_node();

@@ -13,7 +13,7 @@ fn unix_ms() -> i64 {
     i64::try_from(since.as_millis()).expect("a clock before the year 292 million")
 }
 
-/// How far the time of the newest event is ahead of this machine's, in milliseconds.
+/// Returns how far the newest event's time is ahead of this machine's clock, in milliseconds.
 pub(crate) fn events_ahead_ms(farm: &LocalFarm) -> i64 {
     let newest = farm.events().pop().expect("an event");
     let time = text(&newest, "time");
@@ -21,7 +21,7 @@ pub(crate) fn events_ahead_ms(farm: &LocalFarm) -> i64 {
     date - unix_ms()
 }
 
-/// Milliseconds of an RFC 3339 time, by the system's own tool.
+/// Converts an RFC 3339 time to Unix milliseconds with `date`.
 fn run_date(time: &str) -> i64 {
     let output = std::process::Command::new("date").args(["--utc", "+%s%3N", "--date", time]).output();
     let output = output.expect("run date");

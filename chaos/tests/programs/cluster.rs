@@ -68,7 +68,7 @@ fn p13_without_quorum_status_still_answers_and_changes_end_with_8() {
 }
 
 #[test]
-fn a_dead_first_endpoint_costs_no_time_worth_naming() {
+fn a_dead_first_endpoint_causes_little_delay() {
     let mut farm = Plan::default().nodes(3).agents(0).start();
     let follower = farm.follower();
     farm.kill_node_at(follower);

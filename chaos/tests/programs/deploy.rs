@@ -55,7 +55,7 @@ fn units_verify_with_the_real_programs() {
 }
 
 #[test]
-fn units_stay_as_closed_as_they_are() {
+fn units_stay_within_their_security_exposure_limits() {
     for (name, limit) in
         [("stratavored.service", NODE_EXPOSURE_MAX), ("stratavore-agent.service", AGENT_EXPOSURE_MAX)]
     {

@@ -15,7 +15,8 @@ const LEASE: Lease = Lease { ttl_ms: 3_000, renew_ms: 500, kill_grace_ms: 1_000,
 
 const STOP: [&str; 2] = ["--on-disconnect", "stop"];
 
-/// Two hosts whose leases are bounded, with one runner that may be replaced; the runner, and as it was.
+/// Starts two hosts with time-limited leases and one restartable runner. Returns the cluster, the runner's id and its
+/// current record.
 fn with_restartable_work() -> (LocalFarm, String, Value) {
     let farm = Plan::default().agents(2).lease(LEASE).start();
     farm.project("demo");
@@ -28,26 +29,26 @@ fn with_restartable_work() -> (LocalFarm, String, Value) {
     (farm, runner, before)
 }
 
-fn goes_on(farm: &LocalFarm, runner: &str, before: &Value) -> Value {
+fn await_restart(farm: &LocalFarm, runner: &str, before: &Value) -> Value {
     farm.await_runner_that(runner, "to run again", |r| {
         r["state"] == "running" && r["epoch"] != before["epoch"]
     })
 }
 
 #[test]
-fn an_outage_of_all_nodes_that_is_longer_than_the_hold_ends_it_for_a_while_only() {
+fn a_runner_restarts_after_an_outage_of_all_nodes_that_exceeds_its_hold() {
     let (mut farm, runner, before) = with_restartable_work();
     let pid = farm.pid_of(&runner);
     farm.kill_node();
     eventually_true("its deadline to end it", SOON, || !is_alive(pid));
     farm.start_node();
-    let after = goes_on(&farm, &runner, &before);
+    let after = await_restart(&farm, &runner, &before);
     assert_eq!(after["restarts"], 1, "{after}");
     farm.cli(&["kill", &runner]).ok();
 }
 
 #[test]
-fn a_host_that_is_shut_down_in_order_gives_it_to_another_one() {
+fn a_runner_moves_to_another_host_after_a_clean_shutdown() {
     let (mut farm, runner, before) = with_restartable_work();
     let host = text(&before, "host");
     let at = farm.agents.iter().position(|agent| agent.name == host).unwrap();
@@ -55,19 +56,19 @@ fn a_host_that_is_shut_down_in_order_gives_it_to_another_one() {
     command.arg("stop").arg("--data-dir").arg(&farm.agents[at].data).args(["--runners", "--shutdown"]);
     run(&mut command).ok();
     assert!(farm.agents[at].process.as_mut().unwrap().wait().success());
-    let after = goes_on(&farm, &runner, &before);
+    let after = await_restart(&farm, &runner, &before);
     assert_ne!(after["host"], before["host"], "{after}");
     farm.cli(&["kill", &runner]).ok();
 }
 
 #[test]
-fn a_drained_host_gives_it_to_another_one_and_runs_no_finished_job_again() {
+fn draining_moves_a_runner_and_repeats_no_finished_job() {
     let (farm, runner, before) = with_restartable_work();
     let host = text(&before, "host");
     let done = text(&farm.launch("demo", &STOP, &["true"]), "id");
     farm.await_runner(&done, "terminated");
     farm.cli(&["hosts", "drain", &host]).ok();
-    let after = goes_on(&farm, &runner, &before);
+    let after = await_restart(&farm, &runner, &before);
     assert_ne!(after["host"], before["host"], "{after}");
     assert_eq!(farm.runner(&done)["restarts"], 0);
     farm.cli(&["kill", &runner]).ok();

@@ -12,9 +12,9 @@ fn unique() -> String {
     format!("tree-{}", uuid::Uuid::new_v4().simple())
 }
 
-/// A shell script that daemonises `probe hold WORD` twice, with an empty environment, in `/`, ignoring every polite signal, with its
-/// streams closed. The script then keeps running, ignoring the same signals.
-fn escape_artist(probe: &Path, word: &str) -> String {
+/// Returns a script that daemonises `probe hold WORD` twice, in `/`, with an empty environment and closed streams,
+/// ignoring termination signals. The script then keeps running and ignores the same signals.
+fn daemonising_script(probe: &Path, word: &str) -> String {
     let probe = probe.display();
     format!(
         "trap '' TERM INT HUP QUIT
@@ -29,14 +29,14 @@ fn count(word: &str) -> usize {
 }
 
 fn escaped(farm: &LocalFarm, flags: &[&str], word: &str) -> String {
-    let script = escape_artist(&farm.binaries().probe(), word);
+    let script = daemonising_script(&farm.binaries().probe(), word);
     let runner = farm.running("demo", flags, &["sh", "-c", &script]);
     eventually_true("command and daemon to run", SOON, || count(word) >= 2);
     runner
 }
 
 #[test]
-fn a_twice_daemonised_deaf_child_without_environment_is_gone_when_kill_returns() {
+fn kill_ends_a_daemonised_child_that_ignores_signals_and_has_no_environment() {
     let farm = LocalFarm::start();
     farm.project("demo");
     for flags in [&[][..], &["--no-tty"]] {
@@ -82,7 +82,7 @@ fn processes_that_restart_each_other_are_gone_too() {
 }
 
 #[test]
-fn what_a_finished_command_leaves_behind_is_swept() {
+fn processes_left_by_a_finished_command_are_killed() {
     let farm = LocalFarm::start();
     farm.project("demo");
     let word = unique();

@@ -6,7 +6,7 @@ use stratavore_chaos::eventually::{SOON, eventually_true};
 use stratavore_chaos::farm::{LocalFarm, Plan};
 use stratavore_chaos::network::Network;
 
-/// Runs `ip` where the node is.
+/// Runs `ip` in the node's network namespace.
 fn ip(farm: &LocalFarm, arguments: &[&str]) -> String {
     let network = farm.network.as_ref().expect("a networked farm");
     let place = farm.nodes[0].place.as_ref().expect("a place in the network");

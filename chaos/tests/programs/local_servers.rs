@@ -26,7 +26,7 @@ fn is_loopback(socket: &str) -> bool {
     socket.starts_with("0100007F:") || socket.starts_with("00000000000000000000000001000000:")
 }
 
-/// Puts an `epmd` on the farm's PATH that, the first time, is a server of another kind: as if that had taken the port first.
+/// Puts an `epmd` on the PATH whose first run starts a different server, to simulate another program taking the port.
 fn lose_the_first_port_of_epmd(farm: &mut LocalFarm) {
     let path = std::env::var("PATH").expect("PATH");
     let script = farm.path("bin/epmd");

@@ -14,8 +14,8 @@ fn move_to(farm: &mut LocalFarm, to: [Ports; 3], flags: &[String]) {
     }
 }
 
-/// All are voters again, and the cluster says of each where it is now.
-fn are_together(farm: &LocalFarm) {
+/// Waits until all nodes are voters again and the cluster shows their new addresses.
+fn await_reunion(farm: &LocalFarm) {
     let mut now: Vec<String> = farm.nodes.iter().map(|node| node.endpoint()).collect();
     now.sort();
     eventually("the cluster to know the new addresses", 2 * SOON, || {
@@ -43,9 +43,9 @@ fn p21_nodes_that_change_places_find_each_other() {
     let mut farm = three();
     let [a, b, c] = [0, 1, 2].map(|at| farm.nodes[at].ports);
     move_to(&mut farm, [b, a, c], &[]);
-    are_together(&farm);
+    await_reunion(&farm);
     move_to(&mut farm, [a, c, b], &[]);
-    are_together(&farm);
+    await_reunion(&farm);
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn p21_two_nodes_at_new_addresses_are_found_by_the_third() {
     drop(farm.cli_through(stays, &["--timeout", "2s", "new", "late", "--path", "/tmp"]));
     let to = [0, 1, 2].map(|at| if at == stays { farm.nodes[at].ports } else { Ports::free() });
     move_to(&mut farm, to, &[]);
-    are_together(&farm);
+    await_reunion(&farm);
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn p21_nodes_that_all_got_new_addresses_are_told_where_to_look() {
     let new = [(); 3].map(|()| Ports::free());
     let peers = new.map(|ports| format!("127.0.0.1:{}", ports.raft)).join(",");
     move_to(&mut farm, new, &["--peers".to_owned(), peers]);
-    are_together(&farm);
+    await_reunion(&farm);
 }
 
 #[test]
@@ -76,8 +76,8 @@ fn p21_an_advertised_address_is_kept_for_the_next_start() {
     farm.kill_node_at(moved);
     farm.nodes[moved].address = [127, 0, 0, 2].into();
     farm.spawn_node_with(moved, &["--advertise".to_owned(), "127.0.0.2".to_owned()]);
-    are_together(&farm);
+    await_reunion(&farm);
     farm.kill_node_at(moved);
     farm.start_node_at(moved);
-    are_together(&farm);
+    await_reunion(&farm);
 }

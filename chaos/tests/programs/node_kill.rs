@@ -17,7 +17,7 @@ const ROUNDS: u32 = 3;
 /// Projects that are acknowledged before a kill, most with a runner; the next one is in flight when the kill comes.
 const MADE_BEFORE: usize = 15;
 /// Interval for polling the count: not a multiple of the time that one takes, so that the kill can hit any step.
-const LOOK_EVERY: Duration = Duration::from_millis(7);
+const POLL_INTERVAL: Duration = Duration::from_millis(7);
 
 fn ids(items: &[Value]) -> BTreeSet<String> {
     items.iter().map(|i| text(i, "id")).collect()
@@ -97,7 +97,7 @@ fn acknowledged_work_survives_kills_of_the_node_under_load() {
             // No panic before the worker has been told to stop: the scope would wait for it for ever.
             let started = Instant::now();
             while made.load(Ordering::Acquire) < MADE_BEFORE && started.elapsed() < SOON {
-                std::thread::sleep(LOOK_EVERY);
+                std::thread::sleep(POLL_INTERVAL);
             }
             node.kill9();
             enough.store(true, Ordering::Release);

@@ -9,7 +9,7 @@ use std::process::Command;
 use stratavore_chaos::farm::LocalFarm;
 use stratavore_chaos::processes;
 
-/// Room for the logs of a node, which are made large beforehand.
+/// Enough space for a node's log files, which are preallocated.
 const DISK_BYTES: u64 = 4 << 30;
 
 /// A mounted ext4 in a file that writes nothing back by itself for five minutes; unmounted when dropped.

@@ -9,7 +9,7 @@ use serde_json::Value;
 use stratavore_chaos::eventually::{SOON, eventually_true};
 use stratavore_chaos::farm::{LocalFarm, Plan, text};
 
-/// Restarts in a row that on-failure allows, as users know it.
+/// The number of consecutive restarts that `--restart on-failure` allows.
 const LIMIT: usize = 3;
 
 /// A script that records each start with its epoch, and any concurrent run.
@@ -25,7 +25,7 @@ fn notes(farm: &LocalFarm) -> PathBuf {
     farm.path("starts")
 }
 
-/// The epochs of all starts so far, each of which must be another one, later than those before.
+/// Returns the epochs (start numbers) of all starts so far, and checks that they strictly increase.
 fn starts(notes: &Path) -> Vec<u64> {
     let text = fs::read_to_string(notes).unwrap_or_default();
     assert!(!text.contains("DOUBLE"), "two starts at once: {text}");
@@ -188,7 +188,7 @@ fn p2_a_killed_leader_doubles_no_start_and_loses_none() {
 }
 
 #[test]
-fn a_drained_host_moves_it_without_a_back_off() {
+fn draining_a_host_moves_the_runner_without_a_back_off() {
     let farm = Plan::default().agents(2).start();
     farm.project("demo");
     let runner = launch(&farm, "on-failure", "sleep 100000");
@@ -205,7 +205,7 @@ fn a_drained_host_moves_it_without_a_back_off() {
 }
 
 #[test]
-fn what_its_stopped_host_ended_stays_ended() {
+fn a_runner_ended_by_stopping_its_host_is_not_restarted() {
     let mut farm = LocalFarm::start();
     farm.project("demo");
     let runner = launch(&farm, "always", "sleep 100000");

@@ -19,10 +19,10 @@ const SILENT: usize = 300;
 const SILENT_AT_ONCE: usize = 8;
 const TURN: Duration = Duration::from_millis(100);
 
-/// The HTTP port has room for fewer.
+/// The number of half-sent requests, which exceeds the HTTP port's connection limit.
 const HALF: usize = 1_000;
 
-/// The usual limit suits programs with fewer connections.
+/// Raises the limit on open files, which is too low for this many connections.
 pub(super) fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum }).ok();

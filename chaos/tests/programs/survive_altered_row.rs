@@ -31,7 +31,7 @@ fn obstruct(farm: &LocalFarm, at: usize) -> PathBuf {
     obstacle
 }
 
-/// The node that the host is connected to, made the leader.
+/// Makes the node that the host is connected to the leader.
 fn leading_gateway(farm: &LocalFarm) -> usize {
     let gateway = farm.gateway(HOST);
     let id = farm.node_id(gateway);
@@ -91,8 +91,8 @@ fn rows_that_fit_their_digest_are_altered() {
     assert_eq!(farm.metric(bad, "stratavore_state_rebuilds_total"), Ok(0.0));
 
     std::fs::remove_file(obstacle).expect("clear the way");
-    is_sound_again(&mut farm, bad);
-    is_told(&farm, &bad_id);
+    assert_recovers(&mut farm, bad);
+    assert_events_report(&farm, &bad_id);
     assert_eq!(farm.pid_of(&runner), pid);
     farm.cli_until_ok(&["cluster", "transfer-leader", &bad_id]);
     assert_eq!(farm.launch("demo", &[], &["true"])["project"], "demo");
@@ -124,7 +124,7 @@ fn is_shown_and_serves_nothing(farm: &LocalFarm, bad: usize, healthy: usize) {
 }
 
 /// Checks that the event log reports the incident in order.
-fn is_told(farm: &LocalFarm, bad_id: &str) {
+fn assert_events_report(farm: &LocalFarm, bad_id: &str) {
     eventually("the events", SOON, || {
         let start = format!("node {bad_id}: ");
         let about = |event: &Value| event["reason"].as_str().is_some_and(|reason| reason.starts_with(&start));
@@ -135,7 +135,7 @@ fn is_told(farm: &LocalFarm, bad_id: &str) {
     });
 }
 
-fn is_sound_again(farm: &mut LocalFarm, bad: usize) {
+fn assert_recovers(farm: &mut LocalFarm, bad: usize) {
     eventually("the node to serve again", 2 * SOON, || {
         if farm.metric(bad, "stratavore_quarantined")? == 0.0 {
             Ok(())
@@ -173,12 +173,12 @@ fn rows_are_altered() {
         assert!(!ran.stdout.contains("altered"), "{ran}");
         ran.code == Some(0)
     });
-    is_sound_again(&mut farm, bad);
+    assert_recovers(&mut farm, bad);
 }
 
 /// Its log is intact, and it is the only running node that has every accepted entry.
 #[test]
-fn p24_a_quarantined_node_gives_what_it_alone_has_to_another_one() {
+fn p24_a_quarantined_node_replicates_entries_that_only_it_has() {
     survival::each_round(only_a_quarantined_node_has_it_all);
 }
 
@@ -206,7 +206,7 @@ fn only_a_quarantined_node_has_it_all() {
     assert_eq!(farm.metric(bad, "stratavore_quarantined"), Ok(1.0), "it led, and served nothing");
     farm.start_node_at(leader);
     std::fs::remove_file(obstacle).expect("clear the way");
-    is_sound_again(&mut farm, bad);
+    assert_recovers(&mut farm, bad);
 }
 
 #[test]

@@ -18,13 +18,13 @@ use stratavore_chaos::survival;
 /// Short, so that the test need not wait for minutes; the proportions are those of the defaults.
 const LEASE: Lease = Lease { ttl_ms: 6_000, renew_ms: 1_000, kill_grace_ms: 3_000, hold_ms: 10_000 };
 
-/// In the long form: so long that everything that could give up has done so.
+/// The duration of the cut in a long test run, which exceeds every timeout.
 const CUT_FOR: Duration = Duration::from_secs(120);
 
 /// The interval between process scans.
 const SCAN_EVERY: Duration = Duration::from_millis(50);
 
-/// A lock held by one incarnation at a time; a violation is recorded.
+/// A file lock that only one instance of a runner may hold. A second holder records a violation.
 struct Single {
     name: &'static str,
     lock: PathBuf,
@@ -59,7 +59,7 @@ impl Single {
     }
 }
 
-/// Process id of the shim of a runner on host 0, as it wrote it down.
+/// Returns the process id that the shim of a runner on host 0 has recorded.
 fn shim_of(farm: &LocalFarm, runner: &str) -> i32 {
     let runners = farm.agents[0].data.join("runners");
     let entries = std::fs::read_dir(&runners).expect("the agent's runners").flatten();

@@ -6,11 +6,11 @@ use stratavore_chaos::farm::{Lease, Plan};
 use stratavore_chaos::processes::is_alive;
 use stratavore_chaos::survival;
 
-/// Renewals so rare that the agent cannot learn of it from one while the test waits.
+/// Renewals are so rare that the agent cannot learn of its removal from one during the test.
 const LEASE: Lease = Lease { ttl_ms: 300_000, renew_ms: 100_000, kill_grace_ms: 3_000, hold_ms: 360_000 };
 
 #[test]
-fn p18_a_removed_host_is_cut_refused_and_not_heard() {
+fn p18_a_removed_host_is_disconnected_refused_and_ignored() {
     survival::each_round(a_host_is_removed);
 }
 

@@ -10,7 +10,7 @@ use stratavore_chaos::survival;
 /// The freeze in the short and the long form of the test. Both exceed the default lease.
 const FROZEN_FOR: [Duration; 2] = [Duration::from_secs(20), Duration::from_secs(50)];
 
-/// In the short form and in the long one.
+/// The output rate in the short and the long form of the test.
 const LINES_PER_SECOND: [u32; 2] = [200, 1_000];
 
 /// Events are ordered by the log; what a client saw once stays where it was.

@@ -21,7 +21,7 @@ fn endpoints_from(farm: &LocalFarm, first: usize) -> String {
 }
 
 #[test]
-fn a_killed_leader_takes_no_line_no_child_and_no_launch_with_it() {
+fn killing_the_leader_loses_no_output_process_or_launch() {
     let mut farm = Plan::default().nodes(3).start();
     farm.project("demo");
     let flood = Flood::start(&farm, "demo", &[], LINES_PER_SECOND);

@@ -12,19 +12,19 @@ use stratavore_chaos::binaries::Binaries;
 use stratavore_chaos::eventually::{SOON, eventually, eventually_true};
 use stratavore_chaos::survival::{either, lasts};
 
-/// What the container is told to boot into.
+/// The systemd target that the container boots into.
 const TARGET: &str = "machine.target";
 
-/// Where this machine's programs lie in it.
+/// The path at which the container sees the programs under test.
 const PROGRAMS: &str = "/programs";
 
-/// The only v2 controller on some machines, and of no use to anybody: it stands for all of them.
+/// The cgroup v2 controller that the test enables. It stands for any controller, and is the only one on some machines.
 const CONTROLLER: &str = "hugetlb";
 
 /// An address that the machine does not have when it boots.
 const LATE_ADDRESS: &str = "10.99.0.1";
 
-/// What outlives the container.
+/// The container's files and settings, which persist across boots.
 struct Machine {
     place: tempfile::TempDir,
     /// Its control group, seen from here.
@@ -94,7 +94,7 @@ impl Machine {
         fs::write(self.path("units").join(name), text).expect("write a unit");
     }
 
-    /// Returns when its systemd takes orders.
+    /// Boots the container and waits until its systemd accepts commands.
     fn boot(&mut self) {
         let bind = |name: &str, to: &str| format!("--bind={}:{to}", self.path(name).display());
         let node = Binaries::locate().node();
@@ -136,7 +136,7 @@ impl Machine {
         format!("{error}; {}", fs::read_to_string(self.path("nspawn")).unwrap_or_default())
     }
 
-    /// Runs a line of shell in it: what it printed, or what went wrong.
+    /// Runs a shell line in the container, and returns its output or its error.
     fn ask(&self, line: &str) -> Result<String, String> {
         let init = self.running.as_ref().expect("it runs").init.to_string();
         let output = Command::new("nsenter")
@@ -179,7 +179,7 @@ impl Machine {
         })
     }
 
-    /// A node, a host that has joined, and a project.
+    /// Sets up a node, a joined host and a project.
     fn found_cluster(&self, address: &str) {
         self.ok(&format!("stratavored init --data-dir /var/lib/stratavore --advertise {address}"));
         self.ok("systemctl start stratavored");
@@ -193,7 +193,7 @@ impl Machine {
         self.cli("new demo --path /").expect("a project");
     }
 
-    /// Lets every control group above the runners' give the controller on, as a host whose systemd uses it does.
+    /// Enables the controller in every cgroup above the runners' cgroups, as systemd does on a host that uses it.
     fn give_controller(&mut self) {
         self.gives = true;
         let slice = self.group.join("payload/system.slice");
@@ -206,7 +206,7 @@ impl Machine {
         }
     }
 
-    /// Shuts it down as a person does; how long that took.
+    /// Shuts the container down cleanly and returns how long that took.
     fn power_off(&mut self) -> Duration {
         let since = Instant::now();
         self.ok("systemctl --no-block poweroff");
@@ -338,7 +338,7 @@ fn a_node_whose_address_comes_late_serves_when_it_is_there() {
 }
 
 #[test]
-fn what_root_does_by_hand_leaves_the_services_working() {
+fn commands_run_as_root_leave_the_services_working() {
     let Some(mut machine) = Machine::new() else { return };
     machine.boot();
     // As Debian names a machine; and a name whose first address is another machine's.

@@ -16,7 +16,7 @@ use stratavore_chaos::survival;
 /// Exit code of a node that learns that it was removed.
 const REMOVED: i32 = 13;
 
-/// A runner that writes down each of its starts, and stays.
+/// A runner that records each of its starts in a file and keeps running.
 struct Starts(PathBuf);
 
 impl Starts {
@@ -54,7 +54,7 @@ impl Starts {
     }
 }
 
-/// What an agent has written down of the cluster that it follows.
+/// Reads the agent's record of which cluster it trusts.
 fn trust(agent: &Agent) -> Value {
     let trust = fs::read_to_string(agent.data.join("trust.json")).unwrap_or_default();
     serde_json::from_str(&trust).unwrap_or_default()
@@ -71,7 +71,7 @@ fn backup(farm: &LocalFarm, name: &str) -> PathBuf {
     file
 }
 
-/// Every node dies, and its disk is put out of reach.
+/// Kills every node and moves its data directory away.
 fn lose_all_nodes(farm: &mut LocalFarm) -> Vec<PathBuf> {
     (0..farm.nodes.len()).for_each(|at| farm.kill_node_at(at));
     let lost = farm.nodes.iter().map(|node| {
@@ -287,7 +287,7 @@ fn a_host_joins_again() {
 }
 
 #[test]
-fn p30_what_a_host_took_that_joined_after_the_backup_has_one_start() {
+fn p30_a_runner_on_a_host_that_joined_after_the_backup_starts_only_once() {
     survival::each_round(a_later_host_has_what_the_backup_has_waiting);
 }
 

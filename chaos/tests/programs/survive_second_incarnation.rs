@@ -14,7 +14,7 @@ use stratavore_chaos::ran::{Ran, run};
 
 const RECOVER: [&str; 2] = ["--accept-loss", "--lost-quorum"];
 
-/// What an agent has written down of the cluster that it follows.
+/// Reads the agent's record of which cluster it trusts.
 fn trust(agent: &Agent) -> Value {
     let trust = fs::read_to_string(agent.data.join("trust.json")).unwrap_or_default();
     serde_json::from_str(&trust).unwrap_or_default()
@@ -64,7 +64,7 @@ fn p1_a_recovery_is_refused_while_the_others_can_serve() {
 }
 
 #[test]
-fn p1_a_node_that_was_only_cut_off_and_goes_on_alone_ends_nobody() {
+fn p1_recovering_a_cut_off_node_alone_leaves_the_old_cluster_running() {
     if !Network::is_possible() {
         eprintln!("skipped: needs root and ip");
         return;
@@ -153,7 +153,7 @@ fn p30_a_backup_that_is_restored_while_a_quorum_serves_takes_no_host_away() {
 
 const HOSTS: [&str; 2] = ["host-0", "host-1"];
 
-/// A host that starts something for a node is connected to its cluster.
+/// Checks that the host belongs to the node's cluster, by launching a runner on it through that node.
 #[track_caller]
 fn starts_through(farm: &LocalFarm, node: usize, host: &str) {
     let launch = ["launch", "demo", "--host", host, "--detach", "-o", "json", "--", "sleep", "1000000"];

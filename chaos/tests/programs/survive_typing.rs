@@ -14,16 +14,16 @@ use stratavore_chaos::farm::{LocalFarm, Plan};
 use stratavore_chaos::survival;
 use stratavore_chaos::terminal::Terminal;
 
-/// Between two lines of a fast typist: some fall into every instant of an outage.
+/// The pause between typed lines. It is short, so that typing continues throughout an outage.
 const LINE_PAUSE: Duration = Duration::from_millis(5);
 
 /// Lines that show that typing goes on.
 const MORE_LINES: usize = 100;
 
-/// More than all buffers on the way hold.
+/// More lines than all buffers between client and runner can hold.
 const PASTED_LINES: usize = 35_000;
 
-/// A line that shows when it is lost, doubled, cut or out of order.
+/// Formats a line so that loss, duplication, truncation and reordering can be detected.
 pub(crate) fn line(number: usize) -> String {
     format!("line {number} of what was typed")
 }
@@ -41,7 +41,7 @@ pub(crate) fn copying(farm: &LocalFarm, flags: &[&str], prepare: &str) -> (Strin
     (farm.running("demo", flags, &["sh", "-c", &script]), file)
 }
 
-/// One in a terminal without echo, and somebody who is attached to it.
+/// Starts a [`copying`] runner on a terminal without echo, and attaches a client.
 fn attached(farm: &LocalFarm) -> (String, PathBuf, Terminal) {
     let (runner, file) = copying(farm, &[], "stty -echo; echo ready;");
     let client = farm.terminal(&["attach", &runner], 24, 80);
@@ -56,7 +56,7 @@ fn has_all(file: &Path, lines: usize) {
     assert_eq!((wrong, got.lines().count()), (None, lines));
 }
 
-/// Ends the program from its keyboard, and looks at what it got.
+/// Ends the program with keyboard input, and checks that it received all lines.
 #[track_caller]
 fn ends_with_all(farm: &LocalFarm, (runner, file, mut client): (String, PathBuf, Terminal), lines: usize) {
     client.type_bytes(b"\x04");

@@ -19,7 +19,7 @@ use crate::survive_typing::{Typist, copying, line, number};
 const LINES_PER_SECOND: u32 = 500;
 
 /// The pause between two rounds of the user's commands.
-const EVENING: Duration = Duration::from_millis(50);
+const ROUND_PAUSE: Duration = Duration::from_millis(50);
 
 /// A user who works with one release's command line, whatever happens to the farm meanwhile.
 struct Person {
@@ -84,12 +84,12 @@ impl Person {
 }
 
 /// The things that have to survive the whole upgrade.
-struct Lives {
+struct Survivors {
     floods: Vec<Flood>,
     viewers: Vec<Viewer>,
 }
 
-impl Lives {
+impl Survivors {
     fn begin(farm: &LocalFarm) -> Self {
         let kinds: [&[&str]; 4] = [
             &["--host", "host-0"],
@@ -105,7 +105,7 @@ impl Lives {
     }
 
     #[track_caller]
-    fn go_on(&self, step: &str) {
+    fn assert_alive(&self, step: &str) {
         for flood in &self.floods {
             assert!(is_alive(flood.pid), "runner {} ended: {step}", flood.runner);
         }
@@ -123,7 +123,7 @@ fn beside(person: &mut Person, changes: impl FnOnce(&Mutex<()>)) {
                 person.works();
                 drop(working);
                 // Otherwise a thread waiting for the lock would never get it.
-                std::thread::sleep(EVENING);
+                std::thread::sleep(ROUND_PAUSE);
             }
         });
         let made = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| changes(&at_work)));
@@ -166,7 +166,7 @@ fn upgrade(old: &Binaries) {
     let new = Binaries::locate();
     let mut farm = Plan::default().nodes(3).agents(2).programs(old).start();
     farm.project("demo");
-    let lives = Lives::begin(&farm);
+    let lives = Survivors::begin(&farm);
     let reader = farm.running("demo", &["--host", "host-0"], &["cat"]);
     let mut person = Person::new(&farm, &reader);
 
@@ -179,19 +179,19 @@ fn upgrade(old: &Binaries) {
     beside(&mut person, |at_work| {
         for (at, programs) in [(0, &new), (0, old), (0, &new), (1, &new), (2, &new)] {
             node_with(&mut farm, at, programs);
-            lives.go_on("a node was changed");
+            lives.assert_alive("a node was changed");
             agree(&farm, at_work);
         }
         for (at, programs) in [(0, &new), (0, old), (0, &new), (1, &new)] {
             agent_with(&mut farm, at, programs);
-            lives.go_on("an agent was changed");
+            lives.assert_alive("an agent was changed");
             agree(&farm, at_work);
         }
         let before = version(&farm);
         // The last node may not have said yet what it knows.
         farm.cli_until_ok(&["cluster", "finalize"]);
         assert!(version(&farm) > before, "the cluster is still at version {before}");
-        lives.go_on("the cluster was finalized");
+        lives.assert_alive("the cluster was finalized");
         agree(&farm, at_work);
     });
     person.has_never_failed();
@@ -226,10 +226,10 @@ enum Old {
 #[test]
 fn where_an_old_program_confirms_nothing_the_terminal_says_so_and_nothing_comes_twice() {
     let old = first::programs();
-    [Old::Shim, Old::Node].into_iter().for_each(|part| loses_nothing_unsaid(&old, part));
+    [Old::Shim, Old::Node].into_iter().for_each(|part| assert_input_loss_is_reported(&old, part));
 }
 
-fn loses_nothing_unsaid(old: &Binaries, part: Old) {
+fn assert_input_loss_is_reported(old: &Binaries, part: Old) {
     let new = Binaries::locate();
     let mut farm = Plan::default().programs(old).start();
     if part == Old::Node {

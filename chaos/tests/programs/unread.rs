@@ -10,7 +10,8 @@ use stratavore_chaos::eventually::{SOON, eventually};
 use stratavore_chaos::farm::{LocalFarm, Plan, text};
 use stratavore_chaos::processes::signal;
 
-/// Pipes of Linux hold twice as much, or nearly: what does not fit into the rest of a page begins a new one.
+/// About half the capacity of a Linux pipe. A pipe may be full below its nominal capacity, because writes can leave
+/// pages partly empty.
 const MUCH_OF_A_PIPE: u64 = 32 * 1024;
 
 /// Readers of each kind. Together they more than fill any window that their streams could share.
@@ -67,7 +68,7 @@ fn is_renewed(farm: &LocalFarm) {
 }
 
 #[test]
-fn whoever_stops_reading_delays_himself_alone() {
+fn a_client_that_stops_reading_delays_no_other_client() {
     // The lease of an only host has no end.
     let farm = Plan::default().nodes(3).agents(2).start();
     farm.project("demo");
@@ -104,7 +105,7 @@ fn whoever_stops_reading_delays_himself_alone() {
     assert!(kept, "the agent took its connection for dead");
 }
 
-/// Starts a program of the product whose standard error nobody reads, and lets it say more than a pipe holds.
+/// Starts a program whose stderr is never read, and makes it log more than a pipe holds.
 fn with_unread_log(mut command: Command) -> Child {
     // Everything that libraries have to say, too.
     command.env("STRATAVORE_LOG__LEVEL", "trace,openraft=trace").stdin(Stdio::null()).stdout(Stdio::null());

@@ -13,7 +13,7 @@ const DAYS_3_S: i64 = 3 * 24 * 3600;
 /// The command line's note after it has retried with the cluster's time.
 const NOTE: &str = "note: this machine's clock is";
 
-/// Stops other nodes for a moment until the host has gone to `node`.
+/// Briefly stops the other nodes until the host has connected to `node`.
 fn connect_through(farm: &LocalFarm, host: &str, node: usize) {
     for _ in 0..20 {
         let present = farm.gateway(host);

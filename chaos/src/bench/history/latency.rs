@@ -8,7 +8,7 @@ use crate::services::{Consumer, Postgres, Rabbitmq};
 /// The two clusters take this many turns each, so that noise on the machine affects both.
 const TURNS: usize = 4;
 
-/// From the request to the command's first instruction, with and without events going to Postgres and RabbitMQ.
+/// Measures the time from the request to the command's first instruction, with and without history.
 pub(super) fn launches() -> Vec<Figure> {
     let (postgres, broker) = (Postgres::start(), Rabbitmq::start());
     let consumer = Consumer::start(&broker, "everything", "#");

@@ -26,7 +26,7 @@ const OUTBOX: &str = "messaging:\n  rabbitmq:\n    host: 127.0.0.1\n    port: 1\
 
 const PROJECTED: &str = "stratavore_projected_events_total";
 
-/// The rate at which the backlog of a server outage drains, from the first transaction to the last.
+/// Measures how fast the events that accumulated during a Postgres outage are written afterwards.
 pub(super) fn rate(effort: Effort) -> Vec<Figure> {
     let runtime = runtime();
     let mut postgres = Postgres::start();

@@ -35,7 +35,7 @@ fn queue(broker: &Rabbitmq) {
     drop(Consumer::start(broker, "everything", "#"));
 }
 
-/// The rate at which the backlog of a broker outage drains, from the first confirm to the last.
+/// Measures how fast the messages that accumulated during a broker outage are published afterwards.
 pub(super) fn rate(effort: Effort) -> Vec<Figure> {
     let runtime = runtime();
     let (postgres, mut broker) = (Postgres::start(), Rabbitmq::start());

@@ -7,7 +7,8 @@ use stratavore_chaos::eventually::{SOON, eventually_true};
 use stratavore_chaos::farm::{LocalFarm, Plan, text};
 use stratavore_chaos::ran::run;
 
-/// Five of them are longer than a runner's argv and environment may be (512 KiB); the kernel passes no word beyond 128 KiB.
+/// Five arguments of this size exceed the limit on a runner's argv and environment (512 KiB). The kernel rejects a
+/// single argument above 128 KiB.
 const LONG_BYTES: usize = 120 * 1024;
 
 #[test]

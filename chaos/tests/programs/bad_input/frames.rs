@@ -23,7 +23,7 @@ const OVERSIZED_BYTES: usize = 16 * 1024 * 1024;
 
 /// Checks that the node still serves requests and starts runners.
 #[track_caller]
-fn unharmed(farm: &mut LocalFarm) {
+fn assert_still_serves(farm: &mut LocalFarm) {
     let node = farm.nodes[0].process.as_mut().and_then(stratavore_chaos::spawned::Spawned::ended);
     assert!(node.is_none(), "the node died: {node:?}");
     for agent in &mut farm.agents {
@@ -68,7 +68,7 @@ fn plain_bytes_on_every_tcp_port_are_turned_away() {
     for (port, length, fate) in fates {
         assert!(fate.is_over(), "a peer without TLS ({length} bytes) is kept on port {port}");
     }
-    unharmed(&mut farm);
+    assert_still_serves(&mut farm);
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn broken_http2_inside_proper_tls_is_turned_away() {
         set.join_all().await
     });
     assert!(fates.iter().all(wire::Fate::is_over), "{fates:?}");
-    unharmed(&mut farm);
+    assert_still_serves(&mut farm);
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn truncated_oversized_and_senseless_messages_are_typed_refusals() {
     let foreign = call(launch, foreign.encode_to_vec()).unwrap_err();
     assert_eq!(foreign.code(), Code::InvalidArgument, "{foreign:?}");
     assert!(farm.runners().is_empty(), "a refused message started something");
-    unharmed(&mut farm);
+    assert_still_serves(&mut farm);
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn identities_work_only_on_the_ports_they_are_for() {
         let fate = wire::quic(ports.quic, &admin, b"x").await.unwrap();
         assert!(fate.is_over(), "a person's certificate is served on the agents' port");
     });
-    unharmed(&mut farm);
+    assert_still_serves(&mut farm);
 }
 
 #[test]
@@ -198,7 +198,7 @@ fn hostile_frames_of_a_proper_host_cost_only_its_own_connection() {
         set.join_all().await
     });
     assert!(fates.iter().all(wire::Fate::is_over), "{fates:?}");
-    unharmed(&mut farm);
+    assert_still_serves(&mut farm);
 }
 
 #[test]
@@ -212,7 +212,7 @@ fn datagrams_of_noise_on_the_agents_port_change_nothing() {
             socket.send_to(&noise, ("127.0.0.1", farm.ports().quic)).ok();
         }
     }
-    unharmed(&mut farm);
+    assert_still_serves(&mut farm);
 }
 
 #[test]
@@ -222,7 +222,7 @@ fn a_huge_request_on_the_metrics_port_changes_nothing() {
     request.resize(4 * 1024 * 1024, b'x');
     let fate = api::runtime().block_on(wire::plain(farm.ports().metrics, &request));
     assert!(fate.is_over(), "four MiB of header are waited for");
-    unharmed(&mut farm);
+    assert_still_serves(&mut farm);
 }
 
 /// Every unix socket of the farm: the agent's and the shims'.
@@ -271,7 +271,7 @@ fn noise_on_the_sockets_of_agent_and_shims_hurts_no_runner() {
     }
     assert!(processes::is_alive(pid), "noise on a socket ended a runner");
     farm.cli(&["screen", &runner]).ok();
-    unharmed(&mut farm);
+    assert_still_serves(&mut farm);
     farm.cli(&["kill", &runner]).ok();
 }
 
@@ -284,5 +284,5 @@ fn a_thousand_silent_connections_do_not_keep_a_person_out() {
         .collect();
     assert!(silent.len() > 200, "the flood itself failed");
     farm.cli_until_ok(&["status"]);
-    unharmed(&mut farm);
+    assert_still_serves(&mut farm);
 }

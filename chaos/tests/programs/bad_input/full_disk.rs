@@ -6,17 +6,17 @@ use stratavore_chaos::farm::{LocalFarm, Plan, text};
 use stratavore_chaos::spawned::Spawned;
 use stratavore_chaos::tmpfs::Tmpfs;
 
-/// Room for an agent's own files and a little output.
+/// Enough space for an agent's own files and a little output.
 const AGENT_DISK_MIB: u32 = 4;
-/// Room for two RocksDB databases, the reserve, and what a ready node wants free.
+/// Enough space for two RocksDB databases, the node's reserve file, and the free space that a ready node requires.
 const NODE_DISK_MIB: u32 = 128;
 /// Output of the runner: four times the agent's disk.
 const OUTPUT_BYTES: u64 = 16 * 1024 * 1024;
-/// An argument that makes a launch's log entry large: the node's reserve is used up by fewer of them.
+/// The size of an argument that inflates a launch's log entry, so that fewer launches fill the disk.
 const LARGE_ARGUMENT_BYTES: usize = 40 * 1024;
 /// Exit code of a node whose storage failed while it ran.
 const FATAL: i32 = 12;
-/// Large launches after which a full disk must have shown: a gigabyte and a half, far above any reserve.
+/// The number of large launches by which the disk must have filled up.
 const ATTEMPTS: usize = 4000;
 
 /// A small disk at a place outside every farm, so that it can be mounted before the farm exists.

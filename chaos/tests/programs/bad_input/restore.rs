@@ -7,7 +7,7 @@ use std::path::Path;
 use stratavore_chaos::farm::{LocalFarm, Plan, text};
 use stratavore_chaos::ran::{Ran, run};
 
-/// Exit code for data that is not what was written.
+/// The exit code for corrupt data.
 const CORRUPT: i32 = 10;
 /// Exit code of a node that was removed from its cluster.
 const REMOVED: i32 = 13;

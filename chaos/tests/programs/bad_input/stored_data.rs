@@ -30,7 +30,7 @@ fn copy(farm: &LocalFarm, from: &Path, to: &Path) {
     run(farm.command(Path::new("cp")).arg("-a").arg(from).arg(to)).ok();
 }
 
-/// The newest write-ahead log of the log database: the acknowledged tail lies in it.
+/// Returns the newest RocksDB write-ahead log of the Raft log's database, which holds the latest acknowledged entries.
 fn wal(farm: &LocalFarm) -> PathBuf {
     let directory = farm.node_data().join("raft-log");
     let logs = fs::read_dir(&directory).expect("list the log database").flatten().map(|e| e.path());
@@ -118,7 +118,7 @@ fn a_cut_tail_is_noticed_and_recover_raises_the_incarnation() {
 }
 
 #[test]
-fn a_lost_log_beside_a_living_state_is_noticed() {
+fn a_missing_log_with_an_intact_state_is_detected() {
     let mut farm = farm_with_work();
     farm.nodes[0].process.as_mut().unwrap().stop();
     fs::rename(farm.node_data().join("raft-log"), farm.path("stolen")).unwrap();

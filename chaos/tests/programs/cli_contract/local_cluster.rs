@@ -32,7 +32,7 @@ fn with_runner(farm: &LocalFarm) -> (String, String) {
     (text(&launched.items("RunnerList")[0], "id"), word)
 }
 
-/// Kills every node for good: the supervisor first, else it brings them back.
+/// Kills every node, starting with the supervisor process so that it cannot restart them.
 fn kill_control_plane(farm: &LocalFarm) {
     named(farm, "stratavore", "supervise")
         .iter()
@@ -77,7 +77,7 @@ fn up_twice_down_and_nothing_is_left() {
 }
 
 #[test]
-fn down_ends_deaf_runners_and_the_next_up_shows_why_and_starts_nothing_again() {
+fn down_kills_runners_that_ignore_signals_and_the_next_up_shows_why_and_restarts_none() {
     let farm = LocalFarm::empty();
     let (id, word) = with_runner(&farm);
     let before = runner(&farm, &id);

@@ -16,7 +16,7 @@ fn health_and_readiness_answer() {
 }
 
 #[test]
-fn the_promised_metrics_are_there_and_follow_the_truth() {
+fn the_documented_metrics_exist_and_track_the_state() {
     let farm = LocalFarm::start();
     farm.project("demo");
     farm.running("demo", &[], &["sleep", "100000"]);

@@ -8,7 +8,7 @@ use stratavore_chaos::farm::{LocalFarm, text};
 use stratavore_chaos::processes::is_alive;
 use stratavore_chaos::ran::run;
 
-/// What a finished runner wrote.
+/// Runs a command to its end and returns its output.
 fn output_of(farm: &LocalFarm, flags: &[&str], command: &[&str]) -> String {
     let runner = text(&farm.launch("demo", flags, command), "id");
     farm.await_runner(&runner, "terminated");
@@ -16,7 +16,7 @@ fn output_of(farm: &LocalFarm, flags: &[&str], command: &[&str]) -> String {
 }
 
 #[test]
-fn a_runner_has_the_promised_world_and_nothing_else() {
+fn a_runner_has_exactly_the_documented_environment() {
     let farm = LocalFarm::start();
     farm.project("demo");
     let said = output_of(&farm, &["-e", "A=b=c", "-e", "EMPTY=", "--no-tty"], &["env"]);
@@ -121,7 +121,7 @@ fn stdout_and_stderr_of_pipes_stay_apart() {
 }
 
 #[test]
-fn wait_tells_the_end_a_state_and_the_exit_code() {
+fn wait_reports_the_end_a_state_and_the_exit_code() {
     let farm = LocalFarm::start();
     farm.project("demo");
     let go = farm.path("go");

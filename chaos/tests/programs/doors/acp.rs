@@ -15,7 +15,7 @@ struct Editor {
 }
 
 impl Editor {
-    /// With a new session of `command` on the laptop's tree.
+    /// Opens an editor with a new session that runs `command` on a copy of the user's files.
     fn open(farm: &SessionFarm, command: &[&str]) -> Self {
         let mut peer = Peer::acp_sdk(farm, &farm.cli_command(&[&["acp", "web", "--"], command].concat()));
         let session =
@@ -26,7 +26,7 @@ impl Editor {
         Self { peer, session }
     }
 
-    /// Forgets what was shown so far.
+    /// Sends a prompt, after clearing the messages received so far.
     fn begin(&mut self, words: &str) -> u64 {
         self.peer.heard.clear();
         self.peer.begin(
@@ -69,7 +69,7 @@ impl Editor {
     }
 
     #[track_caller]
-    fn was_told(&self, words: &str) {
+    fn assert_was_shown(&self, words: &str) {
         let all = self.chunks("agent_message_chunk");
         assert!(all.iter().any(|said| said.contains(words)), "{all:?}");
     }
@@ -148,7 +148,7 @@ fn an_editor_prompts_sees_diffs_pulls_and_loads_and_a_turn_outlives_the_leader_a
     assert_eq!(editor.diffs(), [json!([work.join("go"), null, "once\n"])]);
 
     editor.turn("/pull mine");
-    editor.was_told("branch mine");
+    editor.assert_was_shown("branch mine");
     assert_eq!(farm.laptop("git show mine:README; cat README draft"), "first\nsecond\nfirst\nuncommitted\n");
     let Editor { peer, session } = editor;
     peer.close();
@@ -175,7 +175,7 @@ fn an_editor_prompts_sees_diffs_pulls_and_loads_and_a_turn_outlives_the_leader_a
     farm.await_host(&other, "ready");
     farm.cli(&["move", "web-1", "--to", &other, "--now"]).ok();
     editor.ends(prompt, "end_turn");
-    editor.was_told("The session was moved");
+    editor.assert_was_shown("The session was moved");
 }
 
 #[test]
@@ -198,7 +198,7 @@ fn questions_reach_the_editor_through_the_inbox_and_a_turn_can_be_cancelled_or_f
     editor.peer.until("withdrawal", |message| message["params"]["requestId"] == request["id"]);
     editor.choose(&request, "Deny");
     editor.ends(prompt, "end_turn");
-    editor.was_told("answered elsewhere (cli): allow");
+    editor.assert_was_shown("answered elsewhere (cli): allow");
     assert_eq!(farm.beside("web-1", "ls"), "README\nallowed\nelsewhere\n");
     let questions = farm.cli(&["inbox", "--all", "-o", "json"]).ok().items("QuestionList");
     let answers: Vec<_> =

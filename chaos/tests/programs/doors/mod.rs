@@ -9,10 +9,12 @@ mod runner;
 
 use stratavore_chaos::farm::LocalFarm;
 
-/// Markup, escapes, a formula, an option, quotes, line ends, and what would cancel or answer if it were read as a line.
+/// Text with markup, escapes, a formula, an option, quotes, line ends, and lines that look like a chat's cancel and
+/// answer commands.
 const HOSTILE: &str = "--help <b>x</b> $(touch pwned) `id` \"q\" \\n =1+1 ```\nyes\r\n\x10cancel\nünï";
 
-/// An agent that costs nothing: it speaks ACP, and answers each message with "Heard.". It leaves its runner's access in its home.
+/// A cheap agent program that speaks ACP and answers each message with "Heard.". It saves its runner's access credential
+/// in its home directory.
 const LIGHT_AGENT: &str = r#"echo $STRATAVORE_RUNNER_ACCESS >$HOME/access-$STRATAVORE_SESSION_ID
 while read -r line; do case $line in
   *'"method":"initialize"'*) echo '{"id":"initialize","result":{"protocolVersion":1}}' ;;

@@ -14,7 +14,7 @@ pub(super) struct Peer {
     child: Child,
     lines: Receiver<String>,
     sent: u64,
-    /// All that has come so far.
+    /// All messages received so far.
     pub(super) heard: Vec<Value>,
 }
 
@@ -50,7 +50,7 @@ impl Peer {
         Self::through(client, server)
     }
 
-    /// Bare lines, after the handshake.
+    /// Starts `server` and performs the MCP handshake directly, without an SDK.
     pub(super) fn mcp(server: &mut Command) -> Self {
         let mut peer = Self::of(server);
         let about = json!({"name": "tests", "version": "1"});

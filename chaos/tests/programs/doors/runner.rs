@@ -26,7 +26,7 @@ fn access(farm: &LocalFarm, runner: &str) -> String {
     .into()
 }
 
-/// The command line as it runs inside that runner: on its machine, under its user, and with no login.
+/// Builds a CLI command as it would run inside the runner: on its machine, under its user, and without a login.
 fn inside(farm: &LocalFarm, access: &str, line: &[&str]) -> Command {
     let mut command = farm.bare_command(line);
     command.env(VARIABLE, access).env("XDG_CONFIG_HOME", farm.path("no-login"));
@@ -112,7 +112,7 @@ fn a_runner_steers_only_its_own_sessions_in_its_project_with_its_persons_present
     mcp.close();
 }
 
-/// The runner's user is an operator, and could do all of this.
+/// Checks that the runner's credential allows no other command, although the runner's user is an operator.
 fn no_other_command_gets_further(farm: &LocalFarm, access: &str) {
     let lines = [
         ("launch web --god=now", "--god"),

@@ -10,7 +10,7 @@ use super::{utf16, words};
 const CLEAN: &str = "# größer\nagent:\n  retain_days: 3\ndaemon:\n  grpc_port: 7001\nlog:\n  format: json\n\
     metrics:\n  prometheus:\n    enabled: false\ndatabase:\n  postgresql:\n    user: pa$é\n    tls: off\n";
 
-/// `stratavored LINE` with this as the user's own configuration file, under the shorter of its names.
+/// Runs `stratavored LINE` with `file` as the content of the user's configuration file.
 fn node(farm: &LocalFarm, file: impl AsRef<[u8]>, line: &str) -> Ran {
     let dir = farm.path("home/.config/stratavore");
     fs::create_dir_all(&dir).unwrap();

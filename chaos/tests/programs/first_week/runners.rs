@@ -42,7 +42,7 @@ fn a_start_that_fails_says_why_and_where() {
 }
 
 #[test]
-fn failed_finds_what_ended_with_an_error_and_leaves_its_state() {
+fn the_failed_filter_finds_runners_with_errors_without_changing_their_state() {
     let farm = farm();
     for script in ["true", "exit 4"] {
         output(&farm, &[], &["sh", "-c", script]);
@@ -63,7 +63,7 @@ fn input_ends_when_asked_and_a_stray_control_string_hides_one_line() {
 }
 
 #[test]
-fn what_no_host_could_take_is_not_said_to_wait_for_room() {
+fn a_runner_too_large_for_every_host_is_not_reported_as_waiting_for_capacity() {
     let farm = farm();
     farm.cli(&words("launch web --memory 100T")).ok();
     let said = farm.cli(&words("explain web-1")).ok().stdout;
@@ -102,7 +102,7 @@ fn a_project_is_changed_and_removed_and_its_successor_inherits_nothing() {
 }
 
 #[test]
-fn who_types_is_audited_without_the_text_and_who_watches_is_not() {
+fn typing_is_audited_without_the_text_and_watching_is_not_audited() {
     let farm = farm();
     let runner = farm.running("web", &[], &["cat"]);
     farm.cli(&["send", &runner, "hunter2"]).ok();

@@ -9,7 +9,7 @@ use stratavore_chaos::tmux::Tmux;
 
 use super::{farm, words};
 
-/// Through the product, and without it. `before` runs in the terminal itself.
+/// Runs `script` in two tmux terminals, once through Stratavore and once directly. `before` runs in the terminal itself.
 fn both(farm: &LocalFarm, term: &str, before: &str, script: &str) -> [Tmux; 2] {
     let launch = format!(
         "{} --context {} launch web --",

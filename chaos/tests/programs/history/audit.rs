@@ -13,7 +13,7 @@ use super::checks::{agrees_in_sql, more_than_is_kept};
 /// The exit code for a broken hash chain in the audit log.
 const TAMPERED: i32 = 9;
 
-/// Postgres refuses changes of events, but not to its administrator.
+/// Disables the triggers that reject changes to events, as a Postgres administrator can.
 const AS_ADMIN: &str = "SET session_replication_role = replica;";
 
 fn launches(farm: &LocalFarm, count: usize) {
@@ -28,7 +28,7 @@ fn verify(farm: &LocalFarm) -> (Ran, Vec<Value>) {
     (ran, checked)
 }
 
-/// Both copies are intact, and their content is the same.
+/// Checks that the audit log is intact and equal in the cluster and in Postgres.
 #[track_caller]
 fn is_intact(farm: &LocalFarm, postgres: &Postgres) -> Vec<Value> {
     agrees_in_sql(farm, postgres);
@@ -42,7 +42,7 @@ fn is_intact(farm: &LocalFarm, postgres: &Postgres) -> Vec<Value> {
     checked
 }
 
-/// The first bad event is `id`, wherever verification begins before it.
+/// Checks that verification from any earlier position reports `id` as the first bad event.
 #[track_caller]
 fn breaks_at(farm: &LocalFarm, id: &str) {
     let (ran, checked) = verify(farm);
@@ -52,7 +52,7 @@ fn breaks_at(farm: &LocalFarm, id: &str) {
     assert_eq!(farm.cli(&["audit", "verify", "--since", "1h"]).code, Some(TAMPERED));
 }
 
-/// Ids of the rows, in order, and how SQL names one.
+/// Returns the event ids of the rows, in order.
 fn ids(postgres: &Postgres) -> Vec<String> {
     postgres.sql(
         "SELECT incarnation || '.' || log_index || '.' || ordinal FROM events \
@@ -95,7 +95,7 @@ fn i15_one_row_altered_deleted_or_exchanged_is_named() {
     breaks_at(&farm, last);
 }
 
-/// Two rows trade places.
+/// Returns SQL that swaps two rows.
 fn exchanged(one: &str, other: &str) -> String {
     let index = |id: &str| id.split('.').nth(1).unwrap().to_owned();
     let sum = format!("{} + {}", index(one), index(other));

@@ -12,7 +12,7 @@ use super::checks::{agrees_behind, agrees_in_sql};
 /// The smallest allowed backlog limit, which holds a few thousand events.
 const SMALL: &str = "history:\n  backlog_bytes_max: 1048576\n";
 
-/// Runners that wait for a host: two events each, and no process.
+/// Launches runners that wait for a host. Each creates two events and no process.
 fn launch_many(farm: &LocalFarm) -> Ran {
     farm.cli(&["launch", "demo", "--count", "1000", "--detach", "--", "true"])
 }

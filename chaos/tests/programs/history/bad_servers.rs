@@ -37,7 +37,7 @@ fn log(farm: &LocalFarm) -> String {
 }
 
 #[test]
-fn everything_that_can_be_wrong_with_postgres_is_said() {
+fn each_postgres_problem_is_reported() {
     let mut postgres = Postgres::start();
     let right = postgres.configuration();
     let wrong = right.replace(PASSWORD, "not-the-password");
@@ -62,7 +62,7 @@ fn everything_that_can_be_wrong_with_postgres_is_said() {
 }
 
 #[test]
-fn p27_a_replica_is_told_from_the_primary() {
+fn p27_a_replica_is_distinguished_from_the_primary() {
     let postgres = Postgres::start();
     let replica = postgres.replica();
     says(&replica.configuration(), "database", "is a read-only replica");
@@ -82,7 +82,7 @@ fn first_schema(postgres: &Postgres) {
     ));
 }
 
-/// The first index that is made takes longer than any other statement may.
+/// SQL that makes the first index creation exceed the timeout for ordinary statements.
 const SLOW_INDEX: &str = "CREATE FUNCTION slow() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN \
     PERFORM pg_sleep(32) WHERE to_regclass('events_audited') IS NULL; END $$; \
     CREATE EVENT TRIGGER slow ON ddl_command_start WHEN TAG IN ('CREATE INDEX') EXECUTE FUNCTION slow()";
@@ -105,7 +105,7 @@ fn an_older_schema_is_brought_up_to_date_however_long_it_takes_and_a_newer_one_i
 }
 
 #[test]
-fn everything_that_can_be_wrong_with_rabbitmq_is_said() {
+fn each_rabbitmq_problem_is_reported() {
     let postgres = Postgres::start();
     let rabbitmq = SharedRabbitmq::start();
     let database = postgres.configuration();

@@ -29,7 +29,7 @@ fn gets(consumer: &Consumer, count: usize, key: &str) {
 }
 
 #[test]
-fn p28_what_no_queue_wants_holds_back_nothing_and_can_be_replayed() {
+fn p28_unroutable_messages_block_nothing_and_can_be_replayed() {
     for postgres in [Some(Postgres::start()), None] {
         let rabbitmq = SharedRabbitmq::start();
         let database = postgres.as_ref().map(Postgres::configuration).unwrap_or_default();

@@ -11,14 +11,14 @@ use stratavore_chaos::farm::{Lease, LocalFarm, Plan, text};
 use stratavore_chaos::ran::{Ran, run};
 use stratavore_chaos::services::{Consumer, PASSWORD, Postgres, Rabbitmq, Seen, SharedRabbitmq, Vhost};
 
-/// After an outage both projections catch up within seconds; test machines stall.
+/// The time allowed for Postgres and RabbitMQ to catch up after an outage. It is generous because test machines stall.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(90);
 
 /// Longer than a test, so that a clone of the cluster, which no host talks to, declares no host dead.
 pub(crate) const PATIENT: Lease =
     Lease { ttl_ms: 120_000, renew_ms: 2_000, kill_grace_ms: 3_000, hold_ms: 300_000 };
 
-/// A cluster with both servers and a consumer of everything.
+/// A cluster with Postgres, RabbitMQ and a consumer of all messages.
 pub(crate) struct Stage<B = SharedRabbitmq> {
     pub(crate) farm: LocalFarm,
     pub(crate) postgres: Postgres,
@@ -34,7 +34,7 @@ impl Stage {
 }
 
 impl Stage<Rabbitmq> {
-    /// With a broker that may be stopped.
+    /// Starts the cluster with a broker of its own, which the test may stop.
     #[track_caller]
     pub(crate) fn with_own_broker(plan: Plan) -> Self {
         Self::with(Rabbitmq::start(), plan)
@@ -69,7 +69,7 @@ impl<B: Deref<Target = Vhost>> Stage<B> {
     }
 }
 
-/// `count` short runners of project `demo`, launched one by one; each must be accepted and end well.
+/// Launches `count` short runners of project `demo` one by one, and checks that each succeeds.
 #[track_caller]
 pub(crate) fn launches(farm: &LocalFarm, count: usize) {
     let ids: Vec<String> = (0..count).map(|_| text(&farm.launch("demo", &[], &["true"]), "id")).collect();
@@ -140,7 +140,7 @@ const RUNNERS: &str = "SELECT id, name, project, state, epoch, host_id, reason, 
      created_by, (extract(epoch FROM created_at) * 1000)::bigint, (extract(epoch FROM started_at) * 1000)::bigint, \
      (extract(epoch FROM ended_at) * 1000)::bigint FROM runners WHERE NOT abandoned";
 
-/// The replicated state itself, at one index.
+/// Exports the replicated state at one log index.
 fn export(farm: &LocalFarm, more: &[&str]) -> Result<Value, String> {
     let ran = farm.cli(&[&["cluster", "export"], more].concat());
     if ran.code == Some(0) { Ok(ran.json()) } else { Err(ran.to_string()) }
@@ -152,7 +152,7 @@ fn of_table(state: &Value, table: &str, row: fn(&Value) -> String) -> Vec<String
     rows
 }
 
-/// As `psql` writes it: nothing for null.
+/// Formats a value as `psql` does, with null as an empty string.
 fn cell(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
@@ -258,7 +258,7 @@ pub(crate) fn reconfigure(farm: &mut LocalFarm, sections: &str) {
     farm.start_node();
 }
 
-/// One event that a person has caused, known by its number.
+/// Changes a quota to `number`, which creates one recognisable event.
 #[track_caller]
 pub(crate) fn set_quota(farm: &LocalFarm, number: u32) {
     farm.cli(&["quotas", "set", "demo", "max-runners", &number.to_string()]).ok();

@@ -21,7 +21,7 @@ fn log_says(farm: &LocalFarm, what: &str) {
 }
 
 #[test]
-fn p27_switched_on_later_it_brings_what_is_retained() {
+fn p27_enabling_postgres_later_copies_the_retained_events() {
     let mut farm = Plan::default().start();
     farm.project("demo");
     launches(&farm, 5);
@@ -81,7 +81,7 @@ fn p27_an_audit_head_that_is_not_on_our_history_stops_until_somebody_decides() {
 }
 
 #[test]
-fn p27_of_two_that_lead_only_the_first_to_write_goes_on() {
+fn p27_of_two_leaders_only_the_first_to_write_continues() {
     let postgres = Postgres::start();
     let plan = Plan::default().agents(0).lease(PATIENT);
     let mut farm = plan.configured(&postgres.configuration()).start();

@@ -69,7 +69,7 @@ fn log(farm: &LocalFarm) -> String {
     farm.nodes[0].process.as_ref().expect("a node").log()
 }
 
-/// No real server can be stopped at this very byte.
+/// This test uses a fake server, because a real one cannot be stopped exactly after the login.
 #[test]
 fn a_server_that_falls_silent_after_the_login_is_given_up() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -22,7 +22,7 @@ fn start<B: Deref<Target = Vhost>>(rabbitmq: B, plan: Plan) -> Direct<B> {
     Direct { farm, rabbitmq, consumer }
 }
 
-/// The replicated cursor names the newest event.
+/// Waits until the replicated cursor points at the newest event.
 #[track_caller]
 fn cursor_is_at_the_end(farm: &LocalFarm) {
     eventually("the cursor to be at the newest event", SOON, || {

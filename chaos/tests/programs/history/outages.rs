@@ -116,10 +116,10 @@ fn a_leader_thawed_after_another_one_projected_writes_nothing_twice() {
     stage.agrees();
 }
 
-/// Both connections of a node, of which the relay's comes last.
+/// Counts a node's two connections to Postgres. The relay, which publishes messages to RabbitMQ, connects last.
 const CONNECTIONS: &str = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'stratavored'";
 
-/// Messages that one relay has sent stay undelivered for longer than the other relay's poll interval.
+/// SQL that delays marking messages as delivered for longer than the poll interval of the other node's publisher.
 const MARK_SLOWLY: &str = "CREATE FUNCTION wait() RETURNS trigger LANGUAGE plpgsql \
      AS 'BEGIN PERFORM pg_sleep(3); RETURN NULL; END'; \
      CREATE TRIGGER slow AFTER UPDATE ON outbox FOR EACH STATEMENT EXECUTE FUNCTION wait()";

@@ -8,7 +8,7 @@ use super::checks::{Stage, agrees_in_sql, health_says, set_quota};
 
 const TAKE_OVER: [&str; 3] = ["history", "rebuild", "--take-over"];
 
-/// Quota 1 is in the backup, quota 2 is not.
+/// Sets quota 1, takes a backup, and then sets quota 2.
 fn back_up(farm: &LocalFarm, postgres: &Postgres) {
     farm.project("demo");
     set_quota(farm, 1);
@@ -36,7 +36,7 @@ fn quotas(farm: &LocalFarm) -> Vec<i32> {
     numbers
 }
 
-/// The current branch in Postgres is this cluster's log, with this quota, and verifies.
+/// Checks that the current branch of events in Postgres is this cluster's log, has this quota, and passes verification.
 #[track_caller]
 fn holds(farm: &LocalFarm, postgres: &Postgres, quota: u64) {
     eventually("Postgres to follow this cluster", SOON, || {

@@ -12,7 +12,7 @@ fn root() -> &'static Path {
     Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
 }
 
-/// Statements of `sql.rs`: what stands between the quotes of each constant.
+/// Extracts the SQL string of each constant in `sql.rs`.
 fn statements() -> Vec<(String, String)> {
     let text = std::fs::read_to_string(root().join("node/src/history/sql.rs")).unwrap();
     let mut found = Vec::new();

@@ -27,7 +27,7 @@ fn names<'a>(rows: &BTreeMap<&'a str, Vec<&str>>) -> Vec<&'a str> {
     rows.keys().copied().collect()
 }
 
-/// What follows `start` in `text`, up to `end`.
+/// Returns the part of `text` between `start` and `end`.
 #[track_caller]
 fn between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
     let (_, rest) = text.split_once(start).unwrap_or_else(|| panic!("{start:?} is not found"));
@@ -46,7 +46,8 @@ fn events() {
     compare("docs/events.md", &names(&rows(&read("docs/events.md"))), &kinds);
 }
 
-/// By the sources, since a node exports some metrics only as the leader, with a server, or after a first sample.
+/// The metric names come from the sources, since a node exports some only as the leader, with Postgres or RabbitMQ, or
+/// after a first sample.
 #[test]
 fn metrics() {
     let sources = files("node/src", ".rs").into_iter().filter(|file| !file.contains("test"));

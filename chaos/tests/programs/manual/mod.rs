@@ -48,12 +48,12 @@ fn shell_lines(page: &str) -> Vec<String> {
     lines.map(str::to_owned).collect()
 }
 
-/// A page without its blocks.
+/// Returns a page's text without its code blocks.
 fn prose(page: &str) -> String {
     page.split("```").step_by(2).collect()
 }
 
-/// What stands between backticks.
+/// Returns the code spans, which are the texts between backticks.
 fn spans(text: &str) -> impl Iterator<Item = &str> {
     text.split('`').skip(1).step_by(2)
 }

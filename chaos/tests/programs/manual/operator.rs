@@ -131,7 +131,7 @@ fn a_lost_node_and_a_lost_quorum() {
     still_works(farm, pid);
 }
 
-/// From today's release to itself; `survive_upgrade` takes the same steps from the first release.
+/// Upgrades the current release to itself. `survive_upgrade` takes the same steps from the first release.
 #[test]
 fn an_upgrade() {
     let (mut farm, pid) = at_work(Plan::default().nodes(3));

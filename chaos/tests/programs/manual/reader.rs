@@ -15,13 +15,13 @@ use stratavore_chaos::terminal::Terminal;
 
 use super::{read, shell_lines};
 
-/// Lines that would change the machine of the test.
-const PASSED_OVER: [&str; 2] = ["make ", "export PATH="];
+/// Prefixes of lines that are skipped because they would change the machine that runs the test.
+const SKIPPED: [&str; 2] = ["make ", "export PATH="];
 
 /// A line that still contains one of these would reach outside the farm.
 const FOREIGN: [&str; 7] = ["/var/", "/etc/", ".example", ":5005", "https://", "sudo ", "systemctl "];
 
-/// No node has answered, or not in time, as on a busy machine. A person would try again.
+/// The exit codes for no answer and for a timeout. These occur on a busy machine, so the line is retried.
 const TRY_AGAIN: [Option<i32>; 2] = [Some(7), Some(8)];
 
 pub(super) struct Reader {
@@ -87,7 +87,7 @@ impl Reader {
         printed
     }
 
-    /// Runs the lines before the next one with these words, and takes that one.
+    /// Runs the lines before the next one that contains `words`, and returns that line without running it.
     #[track_caller]
     fn up_to(&mut self, farm: &mut LocalFarm, words: &str) -> String {
         let found = (self.next..self.lines.len()).find(|at| self.lines[*at].contains(words));
@@ -109,7 +109,7 @@ impl Reader {
             let log = farm.path(&format!("logs/by-hand-{}.log", self.node));
             let process = Spawned::start("node", &mut self.shell(farm, &format!("exec {line}")), &log);
             farm.nodes[self.node].process = Some(process);
-        } else if !PASSED_OVER.iter().any(|start| line.starts_with(start)) {
+        } else if !SKIPPED.iter().any(|start| line.starts_with(start)) {
             let ran: Ran = eventually(line, 2 * SOON, || {
                 let ran = run(&mut self.shell(farm, line));
                 if TRY_AGAIN.contains(&ran.code) { Err(ran) } else { Ok(ran) }

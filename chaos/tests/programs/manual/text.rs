@@ -11,7 +11,7 @@ use super::{assert_none, files, pages, path, prose, read, shell_lines, spans};
 
 const PROGRAMS: [&str; 3] = ["stratavore", "stratavored", "stratavore-agent"];
 
-/// What the agent starts for itself; these have no parser.
+/// Internal subcommands that the agent starts itself. They have no argument parser.
 const INTERNAL: [&str; 4] = [
     "stratavore-agent proxy",
     "stratavore-agent session",
@@ -155,7 +155,7 @@ fn links(page: &str) -> Vec<(String, String)> {
     resolved.collect()
 }
 
-/// As GitHub makes them of headings.
+/// Returns the anchors that GitHub generates from the page's headings.
 fn anchors(page: &str) -> Vec<String> {
     let anchor = |heading: &str| {
         let words = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");

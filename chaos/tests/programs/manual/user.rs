@@ -26,7 +26,7 @@ fn ends_with(mut terminal: Terminal, keys: &[u8]) {
     assert!(terminal.wait().success(), "{}", terminal.grid());
 }
 
-/// Says something to the agent in the terminal of `web-1`, has a file changed there, and detaches.
+/// Sends a message in the terminal of `web-1` that makes the agent change a file, and detaches.
 #[track_caller]
 fn work_in(farm: &SessionFarm, terminal: Terminal) {
     farm.await_session("web-1", "idle", |session| session["state"] == "idle");

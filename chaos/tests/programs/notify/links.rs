@@ -11,7 +11,7 @@ use stratavore_chaos::sessions::SessionFarm;
 
 use super::{HOSTILE, ask_to_run, assert_harmless, webhook, words};
 
-/// The status, and the whole response.
+/// Sends an HTTP request and returns the status and the whole response.
 fn call(method: &str, link: &str, form: &str) -> (u16, String) {
     let (host, path) = link.strip_prefix("http://").unwrap().split_once('/').unwrap();
     let mut stream = TcpStream::connect(host).unwrap();

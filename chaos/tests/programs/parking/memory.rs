@@ -11,7 +11,7 @@ use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
 
 use super::{await_parked, farm, reasons, shows};
 
-/// A session that takes no memory until `~/grow-NAME` is there, and then all, once.
+/// A session that uses no memory until `~/grow-NAME` exists, and then allocates all memory, once.
 const AGENT: &str = r#"#!/bin/sh
 [ "$1" = --version ] && exec echo "2.1.353 (Claude Code)"
 echo $$ >>~/"starts-$NAME"
@@ -112,7 +112,7 @@ fn pressure_stops_placements_and_then_parks_the_youngest_of_the_lowest_priority_
 }
 
 #[test]
-fn what_grows_faster_than_the_agent_looks_is_ended_in_the_same_order_and_goes_on() {
+fn sessions_that_grow_between_memory_checks_are_killed_in_the_same_order_and_resume() {
     // Without a reserve the agent never acts, so the kernel has to.
     let Some((group, farm)) = small_host(300, 0) else { return };
     let (old, young) =

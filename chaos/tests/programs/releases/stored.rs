@@ -83,28 +83,28 @@ fn the_state_is_the_same_whenever_it_is_opened() {
 }
 
 #[test]
-fn a_cluster_goes_on_after_a_day() {
-    release::all().iter().for_each(|release| goes_on(release, 0));
+fn a_stored_cluster_resumes_after_a_day() {
+    release::all().iter().for_each(|release| assert_cluster_resumes(release, 0));
 }
 
 #[test]
-fn a_cluster_goes_on_after_years() {
-    release::all().iter().for_each(|release| goes_on(release, YEARS_LATER_S));
+fn a_stored_cluster_resumes_after_years() {
+    release::all().iter().for_each(|release| assert_cluster_resumes(release, YEARS_LATER_S));
 }
 
-/// What a file of the archive shows.
+/// Returns the recorded output in one file of the release's archive.
 fn shown(farm: &LocalFarm, name: &str) -> Vec<Value> {
     items(&fs::read_to_string(farm.path(name)).unwrap())
 }
 
-/// Objects, one a line or in a list.
+/// Parses JSON objects, given either one per line or as a list.
 fn items(text: &str) -> Vec<Value> {
     let values = serde_json::Deserializer::from_str(text).into_iter::<Value>().map(Result::unwrap);
     values.flat_map(|value| value["items"].as_array().cloned().unwrap_or_else(|| vec![value])).collect()
 }
 
 /// Starts all recorded nodes with the recorded tables, and one recorded host as after a power cut.
-fn goes_on(release: &Path, later_s: i64) {
+fn assert_cluster_resumes(release: &Path, later_s: i64) {
     let mut stored = open(release, later_s);
     let postgres = Postgres::start();
     postgres.load(&stored.farm.path("tables.sql"));

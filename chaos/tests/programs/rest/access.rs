@@ -16,9 +16,9 @@ use crate::roles::{person, words};
 
 const FOLLOW: &str = "events?follow=true";
 
-/// The first request may meet the connection that is being closed.
+/// Checks that the client is refused. Its first request may still hit the connection that is being closed.
 #[track_caller]
-fn is_out(client: &Rest) {
+fn assert_locked_out(client: &Rest) {
     eventually_true("a refusal", SOON, || {
         client.request(Method::GET, "whoami").send().is_ok_and(|answer| answer.status() == 401)
     });
@@ -74,7 +74,7 @@ fn a_token_ends_with_its_streams_when_it_is_revoked_or_expires_or_its_maker_is_d
     let stream = program.events(FOLLOW);
     farm.cli(&["token", "revoke", &id]).ok();
     is_cut(stream);
-    is_out(&program);
+    assert_locked_out(&program);
     assert_eq!(state(&id), "revoked");
 
     // On a slow machine a token may expire before it is used.
@@ -93,7 +93,7 @@ fn a_token_ends_with_its_streams_when_it_is_revoked_or_expires_or_its_maker_is_d
         said.windows(9).filter(|word| word == b"heartbeat").count() < 6,
         "the stream has outlived its token"
     );
-    is_out(&brief);
+    assert_locked_out(&brief);
     assert_eq!(state(&id), "expired");
 
     let other = person(&farm, "other", "--as admin");
@@ -102,7 +102,7 @@ fn a_token_ends_with_its_streams_when_it_is_revoked_or_expires_or_its_maker_is_d
     let stream = theirs.events(FOLLOW);
     farm.cli(&words("users set other --as viewer")).ok();
     is_cut(stream);
-    is_out(&theirs);
+    assert_locked_out(&theirs);
     keeps_nothing_of(&farm, &[&token[5..], &made.stdout.trim()[5..]]);
 }
 
@@ -168,13 +168,13 @@ fn a_link_admits_one_device_which_ends_when_it_or_its_person_is_removed() {
         super::streams::frames(&mut socket).take(6).last().unwrap()["error"]["code"],
         "UNAUTHENTICATED"
     );
-    is_out(&phone);
+    assert_locked_out(&phone);
 
     let invited = by(&dev, "ui --phone -o json").ok().json();
     let leaves = nobody.admitted(&text(&invited, "url"));
     by(&dev, &format!("users devices --remove {}", text(&invited, "id"))).refused(3, &["another id"]);
     leaves.post("logout", &json!({})).ok();
-    is_out(&leaves);
+    assert_locked_out(&leaves);
 
     // A client of its own, so that its connection is nobody else's.
     let (tablet, unused) =
@@ -182,7 +182,7 @@ fn a_link_admits_one_device_which_ends_when_it_or_its_person_is_removed() {
     let stream = tablet.events(FOLLOW);
     farm.cli(&words("users remove dev --yes")).ok();
     is_cut(stream);
-    is_out(&tablet);
+    assert_locked_out(&tablet);
     Rest::plain(&nobody.base).login(&unused).refused(401, "unauthenticated");
 }
 
@@ -214,7 +214,7 @@ fn the_web_port_shows_the_operators_certificate_and_sets_a_secure_cookie() {
 }
 
 #[test]
-fn strangers_give_way_at_the_web_port_and_who_has_a_token_does_not() {
+fn the_web_port_evicts_anonymous_connections_but_not_authenticated_ones() {
     crate::strangers::raise_file_limit();
     let (farm, nobody) = rest::farm_with_web(Plan::default().agents(0));
     let program = nobody.bearing(&rest::api_token(&farm, "--as viewer").1);

@@ -12,7 +12,8 @@ use std::time::Instant;
 use stratavore_chaos::eventually::SOON;
 use stratavore_chaos::rest::Events;
 
-/// Markup, a formula, line ends that would begin an event or a header, escapes, and what means something in a URL.
+/// Text with markup, a formula, line ends that could begin an event or a header, escapes, and characters that are
+/// special in URLs.
 const HOSTILE: &str =
     "<script>x</script>\"'\\ =1+1\r\n\r\nevent: end\nSet-Cookie: a=b\u{1b}[2J %41&x=/../?#ü";
 

@@ -91,7 +91,7 @@ fn a_viewer_gets_no_variables_by_any_read() {
 }
 
 #[test]
-fn who_is_demoted_or_removed_loses_the_terminal_on_any_node_and_the_runner_stays() {
+fn a_demoted_or_removed_user_loses_the_terminal_on_any_node_and_the_runner_stays() {
     let farm = Plan::default().nodes(3).start();
     farm.project("web");
     for (node, name, change) in

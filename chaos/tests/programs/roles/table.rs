@@ -20,7 +20,7 @@ fn rank(role: &str) -> Option<usize> {
     RANKS.iter().position(|known| *known == role)
 }
 
-/// By RPC: the lowest role, and where it is needed.
+/// Maps each RPC to the lowest role that may call it, and the scope in which that role is needed.
 fn table() -> BTreeMap<&'static str, (usize, &'static str)> {
     let (_, section) = include_str!("../../../../docs/roles.md").split_once("## Requests").unwrap();
     let rows = section.lines().filter_map(|line| {
@@ -115,7 +115,7 @@ fn request(
     out
 }
 
-/// Somebody who is logged in with one role.
+/// A user who is logged in with one role.
 pub(super) struct Person {
     pub(super) context: std::path::PathBuf,
     /// Of `token create`.
