@@ -4,7 +4,7 @@ use std::path::Path;
 
 use protox::prost_reflect::prost_types::{FileDescriptorSet, MethodDescriptorProto};
 
-/// Services of `stratavore.v1` whose callers are not people, and that have their own handlers.
+/// Services of `stratavore.v1` that are not part of the users' API. They have hand-written handlers.
 const NOT_API: [&str; 2] = ["JoinService", "PeerService"];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -30,7 +30,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// The source of the macro `api_services!`, from which transports make their handlers.
+/// Generates the source of the macro `api_services!`, from which the node generates its request handlers.
 fn api_services(descriptors: &FileDescriptorSet) -> String {
     let files = descriptors.file.iter().filter(|file| file.package() == "stratavore.v1");
     let mut list = String::new();
@@ -53,7 +53,8 @@ fn api_services(descriptors: &FileDescriptorSet) -> String {
     )
 }
 
-/// `method(Request) -> Response,`; a stream of responses with the name of its type in the service's trait.
+/// Formats one method as `method(Request) -> Response,`. A streamed response is followed by `as` and the name of the stream's associated
+/// type in tonic's service trait.
 fn signature(method: &MethodDescriptorProto) -> String {
     let [request, response] =
         [method.input_type(), method.output_type()].map(|path| path.trim_start_matches(".stratavore.v1."));

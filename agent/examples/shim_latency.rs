@@ -1,5 +1,6 @@
-//! Figures of the shim, one `name value unit` per line: `shim_latency [path of stratavore-agent]`.
-//! The agent's binary is looked for beside this example's directory unless it is named.
+//! Benchmarks the shim, the process that owns one runner's terminal: start time, memory, keystroke latency and output throughput. Run it as
+//! `shim_latency [path of stratavore-agent]`; it prints one `name value unit` per line. Without a path it looks for the agent in the parent
+//! of this example's directory.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -7,8 +8,8 @@ use std::time::{Duration, Instant};
 use stratavore_agent::epoch::RUNNER_ID_CHARS;
 use stratavore_agent::runner::{Client, FencePreference, Host, Launcher, StartSpec};
 use stratavore_proto::v1;
-use stratavore_proto::v1::attach_request::Message as Ask;
-use stratavore_proto::v1::attach_response::Message as Tell;
+use stratavore_proto::v1::attach_request::Message as Request;
+use stratavore_proto::v1::attach_response::Message as Response;
 
 type Error = Box<dyn std::error::Error>;
 
@@ -24,9 +25,9 @@ async fn main() -> Result<(), Error> {
     let host = Host::prepare("bench");
     println!("# fence {}", host.fence());
     let launcher = Launcher::new(host, sockets).with_program(program()?);
-    starts(&launcher, root.path()).await?;
-    echo(&launcher, root.path()).await?;
-    flood(&launcher, root.path()).await
+    measure_starts(&launcher, root.path()).await?;
+    measure_echo(&launcher, root.path()).await?;
+    measure_throughput(&launcher, root.path()).await
 }
 
 fn program() -> Result<PathBuf, Error> {
@@ -59,8 +60,8 @@ async fn start(launcher: &Launcher, root: &Path, number: usize, argv: &[&str]) -
     Ok(launcher.start(&dir, spec).await?)
 }
 
-/// Start to ready, and what the idle shims weigh.
-async fn starts(launcher: &Launcher, root: &Path) -> Result<(), Error> {
+/// Measures the time until a new shim is ready, and the memory that idle shims use.
+async fn measure_starts(launcher: &Launcher, root: &Path) -> Result<(), Error> {
     let mut times = Vec::new();
     let mut clients = Vec::new();
     for number in 0..STARTS {
@@ -68,17 +69,17 @@ async fn starts(launcher: &Launcher, root: &Path) -> Result<(), Error> {
         clients.push(start(launcher, root, number, &["sleep", "1000"]).await?);
         times.push(before.elapsed());
     }
-    percentiles("shim_spawn_to_ready", &mut times);
-    let mut weights = [0u64; 3];
+    print_percentiles("shim_spawn_to_ready", &mut times);
+    let mut memory_kib = [0u64; 3];
     for number in 0..STARTS {
         let identity = root.join(format!("{number:0RUNNER_ID_CHARS$}"));
         let pid = stratavore_agent::shim::identity::Identity::read(&identity)?.ok_or("no identity")?.pid;
         let text = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup"))?;
-        for (sum, name) in weights.iter_mut().zip(["Rss:", "Pss:", "Private_Dirty:"]) {
+        for (sum, name) in memory_kib.iter_mut().zip(["Rss:", "Pss:", "Private_Dirty:"]) {
             *sum += kib(&text, name);
         }
     }
-    for (sum, name) in weights.iter().zip(["rss", "pss", "private_dirty"]) {
+    for (sum, name) in memory_kib.iter().zip(["rss", "pss", "private_dirty"]) {
         println!("shim_idle_{name} {} KiB", sum / STARTS as u64);
     }
     for client in &clients {
@@ -100,41 +101,41 @@ async fn finish(client: &Client) -> Result<(), Error> {
     Ok(())
 }
 
-/// From a key at the shim's client to its echo there.
-async fn echo(launcher: &Launcher, root: &Path) -> Result<(), Error> {
+/// Measures the time from sending a key to the shim until its echo comes back.
+async fn measure_echo(launcher: &Launcher, root: &Path) -> Result<(), Error> {
     let client = start(launcher, root, STARTS, &["cat"]).await?;
     let mut attachment = client.attach(v1::AttachOpen::default(), "bench").await?;
     let mut times = Vec::new();
     for key in 0..KEYSTROKES {
-        // The line discipline takes 4 KiB in a line.
+        // The terminal's line discipline holds at most 4 KiB per line.
         let data = if key % 1000 == 999 { "\n" } else { "a" };
         let before = Instant::now();
-        attachment.requests.send(v1::AttachRequest { message: Some(Ask::Input(data.into())) }).await?;
+        attachment.requests.send(v1::AttachRequest { message: Some(Request::Input(data.into())) }).await?;
         loop {
             let response = attachment.responses.recv().await.ok_or("detached")?;
-            if matches!(response.message, Some(Tell::Output(_))) {
+            if matches!(response.message, Some(Response::Output(_))) {
                 break;
             }
         }
         times.push(before.elapsed());
     }
-    percentiles("shim_keystroke_echo", &mut times);
+    print_percentiles("shim_keystroke_echo", &mut times);
     finish(&client).await
 }
 
-/// Output of one runner to one viewer, beside the same bytes from a bare terminal.
-async fn flood(launcher: &Launcher, root: &Path) -> Result<(), Error> {
+/// Measures the throughput of one runner's output to one attached client.
+async fn measure_throughput(launcher: &Launcher, root: &Path) -> Result<(), Error> {
     let script = format!("stty -opost -echo; read go; head -c {} /dev/zero | tr '\\0' x", FLOOD_MIB << 20);
     let client = start(launcher, root, STARTS + 1, &["sh", "-c", &script]).await?;
     let open = v1::AttachOpen { raw: true, ..Default::default() };
     let mut attachment = client.attach(open, "bench").await?;
     let before = Instant::now();
-    attachment.requests.send(v1::AttachRequest { message: Some(Ask::Input("\n".into())) }).await?;
+    attachment.requests.send(v1::AttachRequest { message: Some(Request::Input("\n".into())) }).await?;
     let mut seen = 0u64;
     while let Some(response) = attachment.responses.recv().await {
         match response.message {
-            Some(Tell::Output(output)) => seen += output.data.len() as u64,
-            Some(Tell::Exit(_)) => break,
+            Some(Response::Output(output)) => seen += output.data.len() as u64,
+            Some(Response::Exit(_)) => break,
             _ => {}
         }
     }
@@ -145,7 +146,7 @@ async fn flood(launcher: &Launcher, root: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-fn percentiles(name: &str, times: &mut [Duration]) {
+fn print_percentiles(name: &str, times: &mut [Duration]) {
     times.sort_unstable();
     for (label, at) in [("p50", times.len() / 2), ("p99", times.len() * 99 / 100)] {
         println!("{name}_{label} {} us", times[at].as_micros());

@@ -1,4 +1,5 @@
-//! Crockford's base32 in lower case, without padding: no letter that a person could take for another.
+//! Crockford's base32 in lower case, without padding, used for ids, key hashes and secrets. Its alphabet omits the letters that people
+//! confuse with others (i, l, o, u).
 
 use std::sync::LazyLock;
 

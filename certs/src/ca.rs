@@ -1,4 +1,6 @@
-//! The cluster's own CA. Its key is part of the voters' replicated state. The CA only enables TLS; it grants no access.
+//! The cluster's own certificate authority (CA), which issues the certificates of nodes, hosts and users. Its private key is part of the
+//! replicated state. A certificate only makes TLS possible; the cluster's list of registered keys decides who has access. The CA's "pin" is
+//! the hash of its public key, by which a joining machine recognises the cluster.
 
 use std::fmt;
 
@@ -14,18 +16,18 @@ use crate::keys::{KeyPair, PublicKey};
 use crate::spki::SpkiHash;
 use crate::validity::{CA_LIFETIME_S, Validity};
 
-/// Digits of the key's hash in a root's name: enough to be unique, and short enough for X.509.
+/// How many digits of the key's hash go into the CA's name: enough to be unique, and short enough for X.509.
 const NAME_DIGITS: usize = 10;
 
-/// A root with its key. `Debug` shows the pin only.
+/// The CA's self-signed root certificate and its private key. `Debug` shows only the pin.
 pub struct Ca {
     certificate: CertificateDer<'static>,
     key: KeyPair,
 }
 
 impl Ca {
-    /// A new root for `cluster`, valid for ten years. Its name is unique, since a cluster can have had several roots and the ends of a
-    /// handshake agree on one by name.
+    /// Creates a CA for `cluster`, valid for ten years. Its name is unique, because a cluster can have several CAs over time and the two
+    /// ends of a handshake choose one by name.
     ///
     /// # Errors
     /// [`Error::Issue`], [`Error::Random`] or [`Error::Validity`].
@@ -34,14 +36,14 @@ impl Ca {
         let pin = key.public().hash().to_string();
         let name = format!("stratavore ca {cluster} {}", &pin[..NAME_DIGITS]);
         let mut params = params(&name, Validity::lasting(now_unix_s, CA_LIFETIME_S))?;
-        // Issues leaves only: a leaf key can never become an issuer.
+        // Path length 0: a certificate that this CA issues can never issue others.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let certificate = params.self_signed(key.signer())?.into();
         Ok(Self { certificate, key })
     }
 
-    /// As kept in replicated state: the certificate in DER, the key in PKCS #8.
+    /// Rebuilds the CA from its form in the replicated state: the certificate in DER and the key in PKCS #8.
     ///
     /// # Errors
     /// [`Error::Malformed`], or [`Error::KeyMismatch`] when the two do not belong together.
@@ -60,13 +62,13 @@ impl Ca {
         &self.certificate
     }
 
-    /// The secret, as PKCS #8.
+    /// The private key, as PKCS #8.
     #[must_use]
     pub fn key_pkcs8_der(&self) -> &[u8] {
         self.key.pkcs8_der()
     }
 
-    /// What join tokens pin.
+    /// The hash of the CA's public key. Join tokens carry it.
     #[must_use]
     pub fn pin(&self) -> SpkiHash {
         self.key.public().hash()
@@ -106,10 +108,10 @@ impl fmt::Debug for Ca {
     }
 }
 
-/// The certificate of a CA.
+/// Checks that `certificate_der` is a CA certificate, and returns a copy of it.
 ///
 /// # Errors
-/// [`Error::Malformed`] for any other.
+/// [`Error::Malformed`] for any other kind of certificate.
 pub(crate) fn root(certificate_der: &[u8]) -> Result<CertificateDer<'static>, Error> {
     let certificate = CertificateDer::from(certificate_der.to_vec());
     if !identity::parse(&certificate)?.is_ca() {
@@ -130,7 +132,7 @@ fn params(common_name: &str, validity: Validity) -> Result<CertificateParams, Er
     Ok(params)
 }
 
-/// Random, so that two certificates of one key differ; positive, as RFC 5280 asks.
+/// Returns a random serial number, so that two certificates for one key differ. It is positive, as RFC 5280 requires.
 fn serial_number() -> Result<SerialNumber, Error> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).map_err(Error::Random)?;
@@ -163,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_round_trip_and_strangers_are_refused() {
+    fn parts_round_trip_and_mismatched_parts_are_refused() {
         let ca = Ca::generate(CLUSTER, NOW).unwrap();
         let other = Ca::generate(CLUSTER, NOW).unwrap();
         let again = Ca::from_parts(ca.certificate_der(), ca.key_pkcs8_der()).unwrap();

@@ -23,7 +23,7 @@ use crate::{ca, files, pem, tls};
 pub struct Credentials {
     identity: Identity,
     spki: SpkiHash,
-    /// Any peer that this CA certifies as a node is trusted.
+    /// The trusted CA. Any peer that this CA certifies as a node is trusted.
     ca: CertificateDer<'static>,
     /// The certificate's issuer: the same CA, or an earlier one.
     issuer: CertificateDer<'static>,
@@ -34,7 +34,7 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// From DER.
+    /// Builds credentials from DER. The CA is both the certificate's issuer and the trusted CA.
     ///
     /// # Errors
     /// [`Error::KeyMismatch`], [`Error::ForeignCertificate`], or a parse error.
@@ -52,7 +52,7 @@ impl Credentials {
         Ok(credentials)
     }
 
-    /// From PEM, as in context files.
+    /// Builds credentials from PEM, as the command line stores them. `ca` has the format of [`Credentials::ca_pem`].
     ///
     /// # Errors
     /// As [`Credentials::new`].
@@ -84,7 +84,7 @@ impl Credentials {
         Self { former, ..self }
     }
 
-    /// From `DIR/ca.crt`, `DIR/NAME.crt` and `DIR/NAME.key`.
+    /// Loads credentials from `DIR/ca.crt`, `DIR/NAME.crt` and `DIR/NAME.key`.
     ///
     /// # Errors
     /// As [`Credentials::new`], or a read error; [`Error::Exposed`] for a key that others can read.
@@ -122,7 +122,7 @@ impl Credentials {
         self.identity.cluster()
     }
 
-    /// The name of this key in the registry.
+    /// The hash of the public key (its SubjectPublicKeyInfo), under which the cluster registers the key.
     #[must_use]
     pub const fn spki(&self) -> SpkiHash {
         self.spki
@@ -139,7 +139,7 @@ impl Credentials {
         &self.ca
     }
 
-    /// Who issued the certificate.
+    /// The CA that issued the certificate.
     #[must_use]
     pub const fn issuer_der(&self) -> &CertificateDer<'static> {
         &self.issuer
@@ -150,7 +150,7 @@ impl Credentials {
         std::iter::once(&self.ca).chain(self.former.iter().map(|former| &former.ca))
     }
 
-    /// One for each of [`Credentials::cas`].
+    /// These credentials, followed by those from earlier CAs, in the order of [`Credentials::cas`].
     pub(crate) fn certified(&self) -> impl Iterator<Item = &Self> {
         std::iter::once(self).chain(&self.former)
     }
@@ -173,16 +173,16 @@ impl Credentials {
         pem::certificate(&self.certificate)
     }
 
-    /// The secret itself.
+    /// The private key, as PEM.
     #[must_use]
     pub fn key_pem(&self) -> Zeroizing<String> {
         self.key.to_pem()
     }
 
-    /// What join tokens of this cluster pin.
+    /// The hash of the trusted CA's public key. Join tokens carry it, so that a joining machine can recognise the cluster.
     ///
     /// # Errors
-    /// [`Error::Malformed`]; not after the checks of [`Credentials::new`].
+    /// [`Error::Malformed`], which cannot occur for credentials that passed the checks of [`Credentials::new`].
     pub fn pin(&self) -> Result<SpkiHash, Error> {
         SpkiHash::of_certificate(&self.ca)
     }
@@ -190,19 +190,20 @@ impl Credentials {
     /// The period written in the certificate.
     ///
     /// # Errors
-    /// [`Error::Malformed`]; not after the checks of [`Credentials::new`].
+    /// [`Error::Malformed`], which cannot occur for credentials that passed the checks of [`Credentials::new`].
     pub fn validity(&self) -> Result<Validity, Error> {
         Validity::of_certificate(&self.certificate)
     }
 
+    /// The CAs of [`Credentials::cas`], as trust anchors for rustls.
     pub(crate) fn roots(&self) -> Result<Arc<RootCertStore>, Error> {
-        store_of(self.cas())
+        root_store(self.cas())
     }
 
-    /// Verifies at a time within the certificate's validity period: an expired certificate is still ours.
+    /// Checks that the issuer signed the certificate. It uses a time within the validity period, so that expired credentials still load.
     fn check_chain(&self) -> Result<(), Error> {
         let at = self.validity()?.nearest(UnixTime::since_unix_epoch(std::time::Duration::ZERO));
-        let issuer = store_of(std::iter::once(&self.issuer))?;
+        let issuer = root_store(std::iter::once(&self.issuer))?;
         WebPkiClientVerifier::builder_with_provider(issuer, tls::provider())
             .build()?
             .verify_client_cert(&self.certificate, &[], at)
@@ -211,7 +212,9 @@ impl Credentials {
     }
 }
 
-fn store_of<'a>(cas: impl Iterator<Item = &'a CertificateDer<'static>>) -> Result<Arc<RootCertStore>, Error> {
+fn root_store<'a>(
+    cas: impl Iterator<Item = &'a CertificateDer<'static>>,
+) -> Result<Arc<RootCertStore>, Error> {
     let mut roots = RootCertStore::empty();
     for ca in cas {
         roots.add(ca.clone())?;
@@ -238,13 +241,13 @@ mod tests {
     const CLUSTER: &str = "0123456789abcdef";
     const NOW: u64 = 1_800_000_000;
 
-    fn made(ca: &Ca) -> (KeyPair, CertificateDer<'static>) {
+    fn key_and_certificate(ca: &Ca) -> (KeyPair, CertificateDer<'static>) {
         let key = KeyPair::generate().unwrap();
-        let certificate = made_for(ca, &key);
+        let certificate = certificate_for(ca, &key);
         (key, certificate)
     }
 
-    fn made_for(ca: &Ca, key: &KeyPair) -> CertificateDer<'static> {
+    fn certificate_for(ca: &Ca, key: &KeyPair) -> CertificateDer<'static> {
         let identity = Identity::User { cluster: CLUSTER.into(), name: "alice".into() };
         ca.issue(&key.public(), &identity, &[], Validity::for_identity(&identity, NOW)).unwrap()
     }
@@ -252,7 +255,7 @@ mod tests {
     #[test]
     fn files_round_trip_with_a_private_key() {
         let ca = Ca::generate(CLUSTER, NOW).unwrap();
-        let (key, certificate) = made(&ca);
+        let (key, certificate) = key_and_certificate(&ca);
         let credentials = Credentials::new(ca.certificate_der(), &certificate, key).unwrap();
         let dir = tempfile::tempdir().unwrap();
         let pki = dir.path().join("pki");
@@ -267,9 +270,9 @@ mod tests {
     }
 
     #[test]
-    fn who_trusts_another_ca_keeps_his_certificate_and_old_programs_read_on() {
+    fn trusting_a_new_ca_keeps_the_certificate_and_the_first_release_can_read_the_files() {
         let (first, second) = (Ca::generate(CLUSTER, NOW).unwrap(), Ca::generate(CLUSTER, NOW).unwrap());
-        let (key, certificate) = made(&first);
+        let (key, certificate) = key_and_certificate(&first);
         let before = Credentials::new(first.certificate_der(), &certificate, key).unwrap();
         let after = before.trusting(second.certificate_der()).unwrap();
         assert_eq!(after.pin().unwrap(), second.pin());
@@ -280,7 +283,7 @@ mod tests {
         assert_eq!((read.ca_der(), read.issuer_der()), (after.ca_der(), after.issuer_der()));
         // The first release takes the first certificate of the file.
         assert_eq!(files::read_certificate(&dir.path().join("ca.crt")).unwrap(), *first.certificate_der());
-        let certificate = made_for(&first, after.key());
+        let certificate = certificate_for(&first, after.key());
         let renewed = after.renewed(first.certificate_der(), &certificate).unwrap();
         assert_eq!((renewed.ca_der(), renewed.certificate_der()), (after.ca_der(), &certificate));
         assert!(after.trusting(&certificate).is_err(), "it is no CA");
@@ -289,10 +292,10 @@ mod tests {
     #[test]
     fn parts_that_do_not_belong_together_are_refused() {
         let (ours, other) = (Ca::generate(CLUSTER, NOW).unwrap(), Ca::generate(CLUSTER, NOW).unwrap());
-        let (key, certificate) = made(&ours);
-        let stranger = KeyPair::generate().unwrap();
+        let (key, certificate) = key_and_certificate(&ours);
+        let other_key = KeyPair::generate().unwrap();
         assert!(matches!(
-            Credentials::new(ours.certificate_der(), &certificate, stranger),
+            Credentials::new(ours.certificate_der(), &certificate, other_key),
             Err(Error::KeyMismatch { .. })
         ));
         assert!(matches!(
@@ -304,7 +307,7 @@ mod tests {
     #[test]
     fn debug_shows_no_secret() {
         let ca = Ca::generate(CLUSTER, NOW).unwrap();
-        let (key, certificate) = made(&ca);
+        let (key, certificate) = key_and_certificate(&ca);
         let credentials = Credentials::new(ca.certificate_der(), &certificate, key).unwrap();
         let secret = data_encoding::HEXLOWER.encode(credentials.key().pkcs8_der());
         let shown = format!("{credentials:?}");

@@ -21,13 +21,13 @@ pub enum Error {
     /// A public key of another kind than ECDSA on P-256.
     #[error("only ECDSA keys on the curve P-256 are accepted")]
     KeyKind,
-    /// A private key that does not belong to the certificate beside it.
+    /// A private key that does not match the certificate stored with it.
     #[error("the private key does not belong to the certificate of {identity}")]
     KeyMismatch { identity: String },
-    /// A certificate that the CA beside it did not issue.
+    /// A certificate that was not issued by the CA stored with it.
     #[error("the certificate of {identity} was not issued by the CA stored with it")]
     ForeignCertificate { identity: String },
-    /// A CA that is not the pinned one.
+    /// A CA whose key hash is not the expected ("pinned") one from the join token.
     #[error("the CA has the key hash {found}, but {expected} is pinned: the other end is not this cluster")]
     Pin { expected: SpkiHash, found: SpkiHash },
     /// A validity period that X.509 cannot represent, or one that ends before it begins.
@@ -51,13 +51,13 @@ pub enum Error {
     /// A file could not be read or written.
     #[error("cannot {action} {}", path.display())]
     File { action: &'static str, path: PathBuf, source: std::io::Error },
-    /// A file whose content is not what it should be.
+    /// A file whose content cannot be parsed.
     #[error("{} is damaged", path.display())]
     Damaged { path: PathBuf, source: Box<Error> },
     /// A secret that others may read.
     #[error("{} can be read by others (mode {mode:03o}); run: chmod 600 {}", path.display(), path.display())]
     Exposed { path: PathBuf, mode: u32 },
-    /// A file that is too large to be what it should be.
+    /// A file that is too large to be a key, certificate or token.
     #[error("{} has more than {limit} bytes, which no key, certificate or token has", path.display())]
     TooLarge { path: PathBuf, limit: u64 },
 }

@@ -1,4 +1,5 @@
-//! Secrets on disk: mode 0600 from the first byte, complete or absent after a crash, refused when others can read them.
+//! Reads and writes key and certificate files. A private file has mode 0600 from its creation, and reading it fails if other users have
+//! access. Writes are atomic, so a crash never leaves a partial file.
 
 use std::fs::{self, File, Permissions};
 use std::io::{Read, Write};
@@ -11,7 +12,7 @@ use zeroize::Zeroizing;
 use crate::error::Error;
 use crate::pem;
 
-/// Size limit for key, certificate and context files: a context is about 3 KiB, so this allows many of them.
+/// Size limit for key and certificate files and for the command line's file of saved logins, each of which takes about 3 KiB.
 pub const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Replaces `path` by `bytes`, readable by its owner only.
@@ -40,7 +41,7 @@ pub fn read_private_text(path: &Path) -> Result<Zeroizing<String>, Error> {
     if mode & 0o077 != 0 {
         return Err(Error::Exposed { path: path.to_owned(), mode });
     }
-    bounded(&file, path, FILE_BYTES_MAX)
+    read_limited(&file, path, FILE_BYTES_MAX)
 }
 
 /// Reads a text of at most `limit` bytes.
@@ -48,7 +49,7 @@ pub fn read_private_text(path: &Path) -> Result<Zeroizing<String>, Error> {
 /// # Errors
 /// [`Error::TooLarge`], [`Error::File`].
 pub fn read_text(path: &Path, limit: u64) -> Result<Zeroizing<String>, Error> {
-    bounded(&open(path)?, path, limit)
+    read_limited(&open(path)?, path, limit)
 }
 
 /// Reads a certificate in PEM.
@@ -93,7 +94,7 @@ fn open(path: &Path) -> Result<File, Error> {
     File::open(path).map_err(failed("read", path))
 }
 
-fn bounded(file: &File, path: &Path, limit: u64) -> Result<Zeroizing<String>, Error> {
+fn read_limited(file: &File, path: &Path, limit: u64) -> Result<Zeroizing<String>, Error> {
     let mut text = Zeroizing::new(String::new());
     file.take(limit + 1).read_to_string(&mut text).map_err(failed("read", path))?;
     if text.len() as u64 > limit {
@@ -130,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_but_the_file_is_left() {
+    fn no_temporary_file_is_left() {
         let dir = tempfile::tempdir().unwrap();
         write_private(&dir.path().join("key"), b"x").unwrap();
         let names: Vec<_> =

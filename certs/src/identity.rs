@@ -23,14 +23,14 @@ pub const NAME_BYTES_MAX: usize = 63;
 pub enum Identity {
     /// A control-plane node; numbers are never reused.
     Node { cluster: String, id: u64 },
-    /// A machine that runs things.
+    /// A machine that executes runners.
     Host { cluster: String, id: String },
     /// A person or a program that uses the API.
     User { cluster: String, name: String },
 }
 
 impl Identity {
-    /// The identity in a certificate. Nothing is verified here: that is what the handshake is for.
+    /// Reads the identity from a certificate. It verifies nothing; the TLS handshake does that.
     ///
     /// # Errors
     /// [`Error::Malformed`], [`Error::IdentityCount`] or [`Error::Identity`].
@@ -106,7 +106,7 @@ impl FromStr for Identity {
     }
 }
 
-/// One spelling per number, so that equal identities have equal text.
+/// Parses a node number. Only the canonical spelling is accepted, so that equal identities have equal text.
 fn node_number(text: &str) -> Option<u64> {
     let number: u64 = text.parse().ok()?;
     (number > 0 && number.to_string() == text).then_some(number)
@@ -169,7 +169,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_parses_prints_the_same(text in "spiffe://[0-9a-z]{15,17}/(node|host|user)/[0-9a-z-]{0,64}") {
+        fn a_parsed_identity_prints_as_its_input(text in "spiffe://[0-9a-z]{15,17}/(node|host|user)/[0-9a-z-]{0,64}") {
             if let Ok(identity) = text.parse::<Identity>() {
                 prop_assert_eq!(identity.to_string(), text);
             }

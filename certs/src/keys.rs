@@ -1,4 +1,4 @@
-//! Key pairs (ECDSA on P-256) and the public halves that arrive in signing requests.
+//! Key pairs (ECDSA on P-256), and the public keys that arrive in certificate signing requests (CSRs).
 
 use std::fmt;
 use std::path::Path;
@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::spki::SpkiHash;
 use crate::{files, pem};
 
-/// Ours are under 400 bytes; the rest allows for extensions added by other tools, all of which are ignored.
+/// Size limit for a signing request. Ours are under 400 bytes; the rest allows for extensions from other tools, which are ignored.
 const CSR_BYTES_MAX: usize = 4096;
 
 /// A private key with its public half. The stored form is wiped when dropped; `Debug` shows the public half.
@@ -20,7 +20,7 @@ pub struct KeyPair {
 }
 
 impl KeyPair {
-    /// A fresh one.
+    /// Generates a new key pair.
     ///
     /// # Errors
     /// [`Error::Issue`] when the system has no randomness.
@@ -45,8 +45,8 @@ impl KeyPair {
         Self::from_pkcs8_der(&pem::private_key(text)?)
     }
 
-    /// Loads the key in `path`, or generates and stores one (mode 0600). A joiner saves the key *before* it spends its token, so that a
-    /// retry after a crash uses the same key.
+    /// Loads the key in `path`, or generates and stores one (mode 0600). A joining machine saves the key *before* it uses its single-use
+    /// join token, so that a retry after a crash presents the same key.
     ///
     /// # Errors
     /// [`Error::File`], [`Error::Exposed`] or [`Error::Malformed`].
@@ -59,13 +59,13 @@ impl KeyPair {
         Ok(key)
     }
 
-    /// The secret itself, as PKCS #8.
+    /// The private key, as PKCS #8.
     #[must_use]
     pub fn pkcs8_der(&self) -> &[u8] {
         self.inner.serialized_der()
     }
 
-    /// The secret itself, as PEM.
+    /// The private key, as PEM.
     #[must_use]
     pub fn to_pem(&self) -> Zeroizing<String> {
         Zeroizing::new(pem::encode("PRIVATE KEY", self.pkcs8_der()))
@@ -87,10 +87,10 @@ impl KeyPair {
         Ok(params.serialize_request(&*self.inner)?.der().to_vec())
     }
 
-    /// A second owner of the same key.
+    /// Returns a copy of the key pair.
     ///
     /// # Errors
-    /// [`Error::Malformed`]; not for a key that was made or read here.
+    /// [`Error::Malformed`], which cannot occur for a key that this module generated or parsed.
     pub fn copy(&self) -> Result<Self, Error> {
         Self::from_pkcs8_der(self.pkcs8_der())
     }
@@ -146,7 +146,7 @@ impl PublicKey {
         Self::from_spki(&request.public_key.subject_public_key_info())
     }
 
-    /// Its name in the registry.
+    /// The hash under which the cluster registers this key.
     #[must_use]
     pub fn hash(&self) -> SpkiHash {
         SpkiHash::of_spki(&self.spki_der)

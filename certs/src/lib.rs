@@ -1,8 +1,9 @@
-//! Keys, certificates, join tokens and TLS configurations: everything that decides who is at the other end.
+//! Keys, certificates, join tokens and TLS configurations, with which nodes, hosts and users authenticate each other.
 //!
-//! An identity is one URI in a certificate, and the certificate serves only the transport: [`tls::Admission`] decides which key may act.
-//! It is consulted in every handshake and implemented over the replicated registry. There is no plaintext mode, one TLS version (1.3),
-//! one provider (aws-lc-rs, passed explicitly) and no session resumption, because a resumed session would skip that check.
+//! An identity is one URI in a certificate, but a valid certificate alone grants no access. Every handshake also asks [`tls::Admission`]
+//! whether the peer's key is in the registry, the cluster's replicated list of admitted keys. There is no plaintext mode, one TLS version
+//! (1.3), one crypto provider (aws-lc-rs, passed explicitly) and no session resumption, because a resumed session would skip the registry
+//! check.
 //!
 //! This crate uses no sibling crate, no network and no clock: bytes and times are passed as arguments.
 

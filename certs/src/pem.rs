@@ -1,4 +1,4 @@
-//! PEM text, both ways.
+//! Converts certificates and private keys between DER and PEM.
 
 use data_encoding::BASE64;
 use rustls_pki_types::pem::PemObject;

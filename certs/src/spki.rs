@@ -1,4 +1,4 @@
-//! A key's identifier: the SHA-256 of its SubjectPublicKeyInfo.
+//! A key's identifier: the SHA-256 of its SubjectPublicKeyInfo (SPKI), the X.509 encoding of a public key.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,18 +10,18 @@ use crate::error::Error;
 use crate::keys::PublicKey;
 use crate::{base32, identity};
 
-/// What the registry lists, and what a join token pins. Text form: 52 digits of base32.
+/// The cluster lists admitted keys by this hash, and a join token names the CA's key by it. Its text form is 52 digits of base32.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SpkiHash(pub [u8; 32]);
 
 impl SpkiHash {
-    /// Of a DER-encoded SubjectPublicKeyInfo.
+    /// Hashes a DER-encoded SubjectPublicKeyInfo.
     #[must_use]
     pub fn of_spki(spki_der: &[u8]) -> Self {
         Self(Sha256::digest(spki_der).into())
     }
 
-    /// Of the key in a certificate.
+    /// Hashes the key in a certificate.
     ///
     /// # Errors
     /// [`Error::Malformed`] for bytes that are no certificate.
@@ -29,8 +29,7 @@ impl SpkiHash {
         Ok(Self::of_spki(identity::parse(certificate)?.tbs_certificate.subject_pki.raw))
     }
 
-    /// Of the key in a certificate signing request, whose signature (the proof that the sender holds the key) is
-    /// checked.
+    /// Hashes the key in a certificate signing request, after checking the signature that proves that the sender holds the key.
     ///
     /// # Errors
     /// As [`PublicKey::from_csr`].

@@ -1,7 +1,7 @@
 //! Join tokens: single-use secrets with which a node, host or user joins a cluster.
 //!
-//! Text: `svt1.ROLE.CLUSTER8.PIN.ID.SECRET`. The pin lets the joiner check the other end before it shows the secret;
-//! the cluster keeps only the secret's SHA-256.
+//! The text form is `svt1.ROLE.CLUSTER8.PIN.ID.SECRET`. CLUSTER8 is the first 8 digits of the cluster id. PIN is the hash of the CA's
+//! public key, with which the joiner verifies the server before it sends the secret. The cluster stores only the secret's SHA-256.
 
 use std::fmt;
 use std::io::Read;
@@ -17,7 +17,7 @@ use crate::identity::{CLUSTER_ID_LENGTH, ID_LENGTH};
 use crate::spki::SpkiHash;
 
 const VERSION: &str = "svt1";
-/// As many digits of the cluster id as a token carries: enough to name the wrong cluster in a message.
+/// How many digits of the cluster id a token carries: enough to detect and report a token of another cluster.
 const CLUSTER_PREFIX_LENGTH: usize = 8;
 /// A token has 109 bytes; the rest allows for other text saved with it.
 const TEXT_BYTES_MAX: u64 = 8 * 1024;
@@ -53,7 +53,7 @@ fn ascii(bytes: &[u8; 8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// What a token admits.
+/// The kind of member that may join with a token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Role {
     Node,
@@ -98,7 +98,7 @@ impl Secret {
         Ok(Self(bytes))
     }
 
-    /// As it arrives in a join request; `None` unless there are 16 bytes.
+    /// Wraps the bytes from a join request; `None` unless there are exactly 16.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         Some(Self(bytes.try_into().ok()?))
@@ -110,7 +110,7 @@ impl Secret {
         &self.0
     }
 
-    /// What the cluster keeps.
+    /// The secret's SHA-256, which is all that the cluster stores.
     #[must_use]
     pub fn hash(&self) -> [u8; 32] {
         Sha256::digest(self.0).into()
@@ -223,7 +223,7 @@ impl JoinToken {
         {
             return Err(Error::TooLarge { path: path.to_owned(), limit: TEXT_BYTES_MAX });
         }
-        // A token is ASCII, which is the same in every encoding but for the zeros of UTF-16.
+        // A token is ASCII, so dropping zero bytes is enough to read it from a UTF-16 file too.
         let text = Zeroizing::new(
             bytes.iter().filter(|byte| **byte != 0).map(|byte| char::from(*byte)).collect::<String>(),
         );
@@ -278,7 +278,7 @@ impl JoinToken {
         &self.secret
     }
 
-    /// What the cluster keeps of the secret.
+    /// The secret's SHA-256, which is all that the cluster stores.
     #[must_use]
     pub fn secret_hash(&self) -> [u8; 32] {
         self.secret.hash()
@@ -373,7 +373,7 @@ mod tests {
         }
 
         #[test]
-        fn what_parses_has_one_spelling(
+        fn a_parsed_token_prints_as_its_input(
             role in "(node|host|user|boss)",
             cluster in "[0-9a-z]{8}",
             pin in "[0-9a-hjkmnp-tv-z]{51}[0-9a-z]",

@@ -1,5 +1,6 @@
-//! Certificate lifetimes. The dates only say when to renew and never deny access: the registry decides which key may act, and a lost key
-//! is removed there. A peer that was offline for long, or has a wrong clock, must be let in to get a new certificate.
+//! Certificate lifetimes. The dates only determine when a certificate is renewed; they never deny access. The cluster's list of registered
+//! keys decides who has access, and a lost key is removed from that list. A peer that was offline for long, or has a wrong clock, must
+//! still be able to connect and get a new certificate.
 
 use std::time::Duration;
 
@@ -10,13 +11,13 @@ use crate::identity::{self, Identity};
 
 const DAY_S: u64 = 86_400;
 
-/// Node and host certificates: long enough for a quarter without contact, renewed long before.
+/// Lifetime of node and host certificates. They are renewed after two thirds of it.
 pub const LEAF_LIFETIME_S: u64 = 90 * DAY_S;
-/// The command line renews it while it is used.
+/// Lifetime of user certificates. The command line renews one automatically while it is in use.
 pub const USER_LIFETIME_S: u64 = 365 * DAY_S;
-/// The root outlives the machines.
+/// Lifetime of the CA's certificate: longer than machines usually last.
 pub const CA_LIFETIME_S: u64 = 3_650 * DAY_S;
-/// How far a peer's clock may lag the issuer's before the peer refuses a fresh certificate.
+/// A new certificate is valid from this long ago, for peers that check dates and whose clock is behind the issuer's.
 pub const BACKDATE_S: u64 = DAY_S;
 /// 9999-12-31T23:59:59Z, the last second that X.509 can write.
 const LAST_SECOND: u64 = 253_402_300_799;
@@ -47,7 +48,7 @@ impl Validity {
         }
     }
 
-    /// As written in a certificate.
+    /// Reads the validity period from a certificate.
     ///
     /// # Errors
     /// [`Error::Malformed`].
@@ -101,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_is_looked_at_within_its_life() {
+    fn the_verification_time_is_clamped_to_the_validity_period() {
         let validity = Validity { not_before_unix_s: 100, not_after_unix_s: 200 };
         let at =
             |seconds| validity.nearest(UnixTime::since_unix_epoch(Duration::from_secs(seconds))).as_secs();

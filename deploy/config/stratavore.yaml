@@ -1,8 +1,8 @@
-# Every key with its default. Looked for in ~/.config/stratavore/stratavore.yaml and /etc/stratavore/stratavore.yaml
-# (the first wins, key by key); `--config FILE` replaces both. Stronger still: the environment, for example
-# STRATAVORE_DAEMON__GRPC_PORT=50061, and flags. `stratavored config show --source` says where each value comes from.
-# stratavored and stratavore-agent read this one file, each its own sections; the command line does not. ${NAME},
-# ${NAME:-default} and ${NAME:?message} are filled in from the environment. More: docs/configuration.md.
+# Every key with its default. The programs read ~/.config/stratavore/stratavore.yaml and /etc/stratavore/stratavore.yaml; for each key the
+# first file wins, and `--config FILE` replaces both. Environment variables, for example STRATAVORE_DAEMON__GRPC_PORT=50061, override the
+# files, and flags override those. `stratavored config show --source` says where each value comes from. stratavored and stratavore-agent
+# each read their own sections of this file; the command line does not read it. ${NAME}, ${NAME:-default} and ${NAME:?message} are filled in
+# from the environment. More: docs/configuration.md.
 
 # stratavored: where a node listens. Ports that are not set are those that `init` or `join` recorded.
 daemon:
@@ -14,9 +14,10 @@ daemon:
   listen: null              # an address to bind instead of the advertised one, for example 0.0.0.0
   heartbeat_interval_seconds: 10
   reconcile_interval_seconds: 30
-  idle_renewals_per_second: 1000  # beyond it hosts without runners renew less often; 0 = always as seldom as the lease allows
+  idle_renewals_per_second: 1000  # above this total, hosts without runners renew their leases less often; 0 = always as rarely as possible
 
-# stratavored: fixed by `init` for the whole life of the cluster; later changes have no effect.
+# stratavored: a host counts as present for `ttl_ms` after it last renewed its lease. A hold is how long a runner launched with
+# `--on-disconnect stop` may live without contact. `init` fixes these for the life of the cluster; later changes have no effect.
 lease:
   ttl_ms: 15000
   renew_ms: 2000
@@ -24,15 +25,16 @@ lease:
   hold_ms: 120000
   hold_max_ms: 600000
 
-# stratavored. A leader that is silent for five to ten heartbeats (50 to 1000 ms each) is replaced: longer ones are for nodes that
-# are far from each other or short of processor time, the same on every node. Of the replicated log a node keeps 1000 to 10000000
-# entries and at most 1 GiB; one that was away for longer than that is fed a snapshot instead of entries. Each node has its own.
+# stratavored: a leader that is silent for five to ten heartbeats is replaced. `heartbeat_ms` (50 to 1000) must be the same on every node;
+# raise it for nodes that are far apart or short of processor time. Each node keeps `kept_log_entries` (1000 to 10000000, at most 1 GiB) of
+# the replicated log, and nodes may differ in this. A node that has missed more receives a snapshot instead.
 raft:
   heartbeat_ms: 100
   kept_log_entries: 200000
 
-# stratavored: months of history for SQL. In use when `host` is set, on every node alike: whoever leads writes. Postgres 14 or
-# later, an empty UTF8 database that `user` owns, directly or through PgBouncer; the leader makes the tables.
+# stratavored: long-term history that can be queried with SQL. It is in use when `host` is set. Configure every node alike, since the
+# current leader writes. It needs Postgres 14 or later, directly or through PgBouncer, and an empty UTF8 database that `user` owns. The
+# leader creates the tables.
 database:
   postgresql:
     host: null
@@ -41,10 +43,10 @@ database:
     user: stratavore
     password: ${STRATAVORE_DB_PASSWORD:-}
     tls: prefer             # off, require (checks the issuer if ca_file is set), verify (checks issuer and name)
-    ca_file: null           # for require and verify, when its certificate is of no public authority
+    ca_file: null           # for require and verify, when no public authority issued the server's certificate
 
-# stratavored: events as messages. In use when `host` is set. Bind queues to the durable topic exchange: a message that
-# no queue wants is not kept for one (`stratavore history replay` sends it later).
+# stratavored: publishes events to RabbitMQ when `host` is set. Bind your queues to the durable topic exchange. RabbitMQ drops a message
+# that matches no queue; `stratavore history replay` can send it again later.
 messaging:
   rabbitmq:
     host: null
@@ -54,12 +56,13 @@ messaging:
     password: ${STRATAVORE_RABBITMQ_PASSWORD:-}
     exchange: stratavore.events
     tls: false
-    ca_file: null           # with tls, when its certificate is of no public authority
+    ca_file: null           # with tls, when no public authority issued the server's certificate
     publisher_confirms: true
-    heartbeats: false       # runner.heartbeat.RUNNER with every load report, unconfirmed
+    heartbeats: false       # publish runner.heartbeat.RUNNER with every load report of a host, without confirms
 
-# stratavored: how much of the event log the cluster itself keeps, whichever is less. What is not in Postgres yet is never cut,
-# and never less than the window before it, so that a database set back by its own recovery finds what it lost.
+# stratavored: the cluster keeps `keep_events` events or `keep_days` days of its event log, whichever is less. It never deletes events that
+# are not in Postgres yet, nor those of the `recovery_window_seconds` before them, so that it can refill a database that lost its newest
+# rows in a recovery.
 history:
   keep_events: 1000000
   keep_days: 7
@@ -69,16 +72,16 @@ history:
 # stratavored: conversations and checkpoints. The same on every node.
 sessions:
   hold: 10m                 # how long a session lives on a silent host; at most lease.hold_max_ms
-  keep: ""                  # 90d deletes what has rested so long
+  keep: ""                  # for example, 90d deletes sessions that have not run for that long
   bytes_max: 107374182400   # of the store on this node
   archive: ""               # s3://bucket/prefix, gs://, az:// or file://
-  archive_endpoint: ""      # of S3; what is empty comes from the provider's environment variables
+  archive_endpoint: ""      # for S3; empty values are taken from the provider's environment variables
   archive_region: ""
   archive_access_key: ""
   archive_secret_key: ""
 
-# stratavored: quotas of all projects together, the same on every node. A leader takes them over when the section has changed;
-# `none` removes one. For example {max_runners: 200, max_memory: 512G, max_cpu: 128, max_tokens_per_day: 50M}: docs/quotas.md.
+# stratavored: quotas for all projects together, the same on every node. The leader applies them when this section has changed; `none`
+# removes one. For example {max_runners: 200, max_memory: 512G, max_cpu: 128, max_tokens_per_day: 50M}. See docs/quotas.md.
 quotas:
   max_runners: null
   max_memory: null
@@ -103,19 +106,19 @@ metrics:
 agent:
   udp_gso: false
   runners_socket: null      # where systemd starts services for runners; the shipped units name it
-  retain_days: 7            # output of ended runners, files of resting sessions
+  retain_days: 7            # how long to keep the output of ended runners and the files of sessions that do not run
   retain_runners: 10000
   retain_bytes: 10737418240
-  checkpoint_seconds: 30    # of a session within a turn
+  checkpoint_seconds: 30    # how often a session's files are saved while its agent program works
   model_proxy: on           # off: runners have the API keys themselves, and usage is estimated
   programs: claude, codex, opencode   # asked for their --version, for `launch --require program:NAME>=VERSION`
-  memory_reserve_percent: 10  # with less available nothing is placed here, with half of it sessions are parked
-  isolation: process        # user: every runner gets its person's account, asked for or not; the agent must be root
+  memory_reserve_percent: 10  # below this much free memory the host takes no new runners; below half of it, it parks sessions
+  isolation: process        # user: every runner runs under a Unix account of the person who launched it; the agent must be root
   accounts_dir: /var/lib/stratavore-accounts
   uid_min: 2100000000       # user and group ids of those accounts
   uid_max: 2100999999
 
-# Both.
+# stratavored and stratavore-agent
 log:
   format: auto              # human on a terminal, else JSON
   level: info               # or directives: info,stratavore_raft=debug

@@ -1,20 +1,22 @@
-//! How a runner reaches the cluster without a login: gRPC over a socket of its host's agent, after one line that identifies the runner.
+//! Lets a runner call the cluster's API without a login. The runner connects to a socket of its host's agent, sends one line that
+//! identifies it, and then speaks gRPC.
 
 use std::fmt;
 
-/// The variable of a runner that holds its [`Access`].
+/// The environment variable in which a runner finds its [`Access`].
 pub const VARIABLE: &str = "STRATAVORE_RUNNER_ACCESS";
-/// Of the first line.
+/// Size limit of the line that identifies the runner.
 pub const LINE_BYTES_MAX: usize = 256;
 
-/// Works only on that host, under the runner's user id, and while that start of the runner is running.
+/// A runner's credential. It works only on the runner's host, under the runner's user id, and until that start of the runner ends.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Access {
     /// The agent's socket, in the abstract namespace: runners under other accounts cannot enter its directories.
     pub socket: String,
     pub project: String,
-    /// With its epoch.
+    /// The runner's id together with its epoch, which identifies one start of the runner.
     pub runner: String,
+    /// A secret that the agent checks.
     pub proof: String,
 }
 
@@ -31,13 +33,13 @@ impl Access {
         })
     }
 
-    /// For the variable and the first line.
+    /// The text form, used both in the environment variable and as the first line on the socket.
     #[must_use]
     pub fn text(&self) -> String {
         [&self.socket, &self.project, &self.runner, &self.proof].map(String::as_str).join(":")
     }
 
-    /// As tokio names an abstract socket.
+    /// The path by which tokio addresses the abstract socket `socket`.
     #[must_use]
     pub fn address(socket: &str) -> String {
         format!("\0{socket}")

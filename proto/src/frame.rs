@@ -1,21 +1,21 @@
-//! Frames over any byte stream: varint length, then one prost message.
-//! Used on QUIC streams between agent and gateway; the shim's socket has its own framing.
+//! Sends protobuf messages over a byte stream as frames: a varint length followed by one message. Agents and nodes use this on their QUIC
+//! streams.
 
 use bytes::{Buf, BytesMut};
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// Longest frame: a log entry's bound (P23), so that whatever was replicated also fits one frame.
+/// The longest frame. It equals the size limit of a Raft log entry (rule P23 in docs/protocol.md), so anything replicated fits one frame.
 pub const FRAME_BYTES_MAX: usize = 1024 * 1024;
 
-/// A varint of at most this many bytes can name [`FRAME_BYTES_MAX`].
+/// The longest length prefix that is accepted; it is enough to encode [`FRAME_BYTES_MAX`].
 const LENGTH_BYTES_MAX: usize = 4;
 
 /// Buffer space reserved at a time for the rest of a frame.
 const READ_BYTES: usize = 128 * 1024;
 
-/// A reader's initial buffer, which most never outgrow: it fits renewals and single reports. Thousands of readers are idle.
-const FIRST_BYTES: usize = 1024;
+/// A reader's initial buffer size. It is small because a node has thousands of idle readers, and most messages fit in it.
+const INITIAL_BUFFER_BYTES: usize = 1024;
 
 /// Why a frame could not be read or written.
 #[derive(Debug, thiserror::Error)]
@@ -89,7 +89,7 @@ pub async fn write<M: Message, W: AsyncWrite + Unpin>(writer: &mut W, message: &
     Ok(())
 }
 
-/// Reads frames from a stream; keeps what arrived early.
+/// Reads frames from a stream, and buffers any bytes beyond the current frame.
 #[derive(Debug)]
 pub struct FrameReader<R> {
     reader: R,
@@ -99,7 +99,7 @@ pub struct FrameReader<R> {
 impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// Reads frames from `reader`.
     pub fn new(reader: R) -> Self {
-        Self { reader, buffer: BytesMut::with_capacity(FIRST_BYTES) }
+        Self { reader, buffer: BytesMut::with_capacity(INITIAL_BUFFER_BYTES) }
     }
 
     /// The next message, or `None` at a clean end of stream. Cancel-safe: what was read stays buffered.
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_truncated_stream_is_said_and_a_clean_end_is_none() {
+    async fn a_truncated_stream_is_an_error_and_a_clean_end_is_none() {
         let mut bytes = BytesMut::new();
         encode(&sample(), &mut bytes).unwrap();
         let mut reader = FrameReader::new(&bytes[..bytes.len() - 1]);

@@ -12,35 +12,35 @@ use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Maximum buffered bytes per connection. A data frame that does not fit is written together with them, without a copy.
-const HELD_BYTES_MAX: usize = 16 * 1024;
+const BUFFERED_BYTES_MAX: usize = 16 * 1024;
 
-/// This much is worth its own write: above it the cost of the bytes outweighs that of the call.
-const ENOUGH_BYTES: usize = 8 * 1024;
+/// A flush of at least this many bytes is not delayed: copying them costs more than the system call.
+const IMMEDIATE_FLUSH_BYTES: usize = 8 * 1024;
 
 /// A connection that coalesces small writes. Nothing is left in the buffer: a flushing task is woken until all is written.
 #[derive(Debug)]
 pub struct Gather<IO> {
     io: IO,
-    held: BytesMut,
+    buffered: BytesMut,
     /// The other tasks have had their turn since data was buffered.
-    waited: bool,
+    has_yielded: bool,
 }
 
 impl<IO: AsyncWrite + Unpin> Gather<IO> {
-    /// Around `io`.
+    /// Wraps `io`.
     pub fn new(io: IO) -> Self {
-        Self { io, held: BytesMut::new(), waited: false }
+        Self { io, buffered: BytesMut::new(), has_yielded: false }
     }
 
-    fn poll_empty(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while self.held.has_remaining() {
-            let written = ready!(Pin::new(&mut self.io).poll_write(cx, &self.held))?;
+    fn poll_drain(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while self.buffered.has_remaining() {
+            let written = ready!(Pin::new(&mut self.io).poll_write(cx, &self.buffered))?;
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
-            self.held.advance(written);
+            self.buffered.advance(written);
         }
-        self.waited = false;
+        self.has_yielded = false;
         Poll::Ready(Ok(()))
     }
 }
@@ -58,21 +58,21 @@ impl<IO: AsyncRead + Unpin> AsyncRead for Gather<IO> {
 impl<IO: AsyncWrite + Unpin> AsyncWrite for Gather<IO> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let this = &mut *self;
-        if this.held.len() + buf.len() <= HELD_BYTES_MAX {
-            this.held.extend_from_slice(buf);
+        if this.buffered.len() + buf.len() <= BUFFERED_BYTES_MAX {
+            this.buffered.extend_from_slice(buf);
             return Poll::Ready(Ok(buf.len()));
         }
-        while this.held.has_remaining() {
-            let both = [IoSlice::new(&this.held), IoSlice::new(buf)];
+        while this.buffered.has_remaining() {
+            let both = [IoSlice::new(&this.buffered), IoSlice::new(buf)];
             let written = ready!(Pin::new(&mut this.io).poll_write_vectored(cx, &both))?;
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
-            let of_buf = written.saturating_sub(this.held.len());
-            this.held.advance(written - of_buf);
-            if of_buf > 0 {
-                this.waited = false;
-                return Poll::Ready(Ok(of_buf));
+            let written_from_buf = written.saturating_sub(this.buffered.len());
+            this.buffered.advance(written - written_from_buf);
+            if written_from_buf > 0 {
+                this.has_yielded = false;
+                return Poll::Ready(Ok(written_from_buf));
             }
         }
         Pin::new(&mut this.io).poll_write(cx, buf)
@@ -84,18 +84,18 @@ impl<IO: AsyncWrite + Unpin> AsyncWrite for Gather<IO> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if !self.waited && (1..ENOUGH_BYTES).contains(&self.held.len()) {
-            self.waited = true;
+        if !self.has_yielded && (1..IMMEDIATE_FLUSH_BYTES).contains(&self.buffered.len()) {
+            self.has_yielded = true;
             // A task that wakes itself runs after all ready tasks.
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
-        ready!(self.poll_empty(cx))?;
+        ready!(self.poll_drain(cx))?;
         Pin::new(&mut self.io).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_empty(cx))?;
+        ready!(self.poll_drain(cx))?;
         Pin::new(&mut self.io).poll_shutdown(cx)
     }
 }
@@ -108,7 +108,7 @@ mod tests {
 
     use super::*;
 
-    /// Remembers what each write took, at most `most` bytes at a time.
+    /// A writer that records each write and accepts at most `most` bytes at a time.
     #[derive(Clone, Default)]
     struct Writes {
         seen: Arc<Mutex<Vec<Vec<u8>>>>,
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_others_add_while_it_waits_goes_along() {
+    async fn data_written_during_a_delayed_flush_joins_the_same_write() {
         let writes = Writes { most: usize::MAX, ..Writes::default() };
         let mut gather = Gather::new(writes.clone());
         gather.write_all(b"one ").await.unwrap();
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn all_arrives_in_order_whatever_is_taken_at_a_time() {
+    async fn all_data_arrives_in_order_despite_partial_writes() {
         for most in [1, 7, 5000, 20_000, usize::MAX] {
             let writes = Writes { most, ..Writes::default() };
             let mut gather = Gather::new(writes.clone());

@@ -24,11 +24,11 @@ include!(concat!(env!("OUT_DIR"), "/api_services.rs"));
 /// Descriptors of every file, for gRPC reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
-/// In the metadata of a refusal's `google.rpc.ErrorInfo`: the cluster's time in Unix milliseconds, where a request was
-/// refused for the time in its id.
+/// A key in the metadata of a `google.rpc.ErrorInfo`. When a request is refused because of the timestamp in its request id, the value is
+/// the cluster's time in Unix milliseconds.
 pub const CLUSTER_TIME: &str = "cluster_time_unix_ms";
 
-/// ALPN of the agent protocol; changes only on a hard break.
+/// The ALPN name of the agent protocol. It changes only with an incompatible protocol.
 pub const AGENT_ALPN: &[u8] = b"stratavore-agent/1";
 
 /// Versions of the agent protocol this build speaks.

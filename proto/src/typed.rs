@@ -1,5 +1,7 @@
-//! Exactly-once delivery of typed input over connections that break. The sender numbers the bytes and keeps them in [`Typing`] until the
-//! host has them; the host records its progress in [`Taken`]. Pure: no connection, no clock.
+//! Delivers what a user types to a runner's terminal exactly once, over connections that may break. The sender (the caller) numbers the
+//! bytes and keeps them in [`Typing`] until the host confirms them; the host records in [`Taken`] how many it has received. Input sent this
+//! way is "counted". Nodes and agents of the first release only forward bytes, so a route through one is "uncounted". An "input" is
+//! everything that one caller types under one random id. This module does no I/O and reads no clock.
 
 use std::collections::VecDeque;
 
@@ -18,54 +20,54 @@ const INPUTS_MAX: usize = 1024;
 /// Longest id of an input; a UUID has 36 characters.
 pub const INPUT_ID_BYTES_MAX: usize = 64;
 
-/// What a caller has typed, until the host has it.
+/// The sender's side: buffers typed bytes until the host confirms them.
 #[derive(Debug)]
 pub struct Typing {
     id: String,
-    kept: VecDeque<u8>,
-    /// Offset of the first kept byte.
+    buffer: VecDeque<u8>,
+    /// Offset of the first buffered byte within the whole input.
     start: u64,
-    /// Kept bytes that were sent over the current connection.
+    /// How many of the buffered bytes were sent over the current connection.
     sent: usize,
-    /// Kept bytes that were sent over any connection.
-    risked: usize,
+    /// How many of the buffered bytes were sent over any connection, and so may have arrived.
+    ever_sent: usize,
     /// Bytes that were sent over the current connection without being counted.
-    unsure: usize,
-    way: Way,
+    sent_uncounted: usize,
+    route: Route,
     end: End,
 }
 
 /// Whether the current connection's route counts input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Way {
-    /// There is no reply yet.
+enum Route {
+    /// The host has not replied yet.
     Unknown,
-    /// A host that counts.
+    /// The host confirms the bytes that it receives.
     Counted,
     /// A hop on the route runs the first release, which only forwards bytes.
     Uncounted,
 }
 
-/// The end of the input, after its last byte.
+/// Whether the input has ended, and whether that has been sent over the current connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum End {
     Open,
     Reached,
-    Said,
+    Sent,
 }
 
 impl Typing {
-    /// Nothing is typed yet. `id` is random.
+    /// Creates an empty input. `id` must be random.
     #[must_use]
     pub const fn new(id: String) -> Self {
         Self {
             id,
-            kept: VecDeque::new(),
+            buffer: VecDeque::new(),
             start: 0,
             sent: 0,
-            risked: 0,
-            unsure: 0,
-            way: Way::Unknown,
+            ever_sent: 0,
+            sent_uncounted: 0,
+            route: Route::Unknown,
             end: End::Open,
         }
     }
@@ -76,9 +78,9 @@ impl Typing {
         &self.id
     }
 
-    /// Takes what was typed.
+    /// Appends typed bytes.
     pub fn push(&mut self, bytes: &[u8]) {
-        self.kept.extend(bytes);
+        self.buffer.extend(bytes);
     }
 
     /// No more will be typed, and the program must be told.
@@ -92,33 +94,33 @@ impl Typing {
     /// unknown: they are discarded, since they might arrive twice.
     pub fn opened(&mut self, taken: Option<u64>) -> usize {
         self.sent = 0;
-        if self.end == End::Said {
+        if self.end == End::Sent {
             self.end = End::Reached;
         }
-        self.way = if taken.is_some() { Way::Counted } else { Way::Uncounted };
-        let unsure = std::mem::take(&mut self.unsure);
+        self.route = if taken.is_some() { Route::Counted } else { Route::Uncounted };
+        let sent_uncounted = std::mem::take(&mut self.sent_uncounted);
         if taken.is_some_and(|taken| self.taken(taken)) {
-            return unsure;
+            return sent_uncounted;
         }
-        let doubtful = self.risked;
-        self.forget(doubtful);
+        let maybe_lost = self.ever_sent;
+        self.discard_front(maybe_lost);
         // The host counts from a different offset: some input took another route, or the host has forgotten this input.
         self.start = taken.unwrap_or(self.start);
-        unsure + doubtful
+        sent_uncounted + maybe_lost
     }
 
-    /// The host has everything before `offset`. False if that is impossible.
+    /// Records that the host has everything before `offset`. Returns false if `offset` is outside the sent, unconfirmed range.
     pub fn taken(&mut self, offset: u64) -> bool {
-        let had = offset.checked_sub(self.start).and_then(|had| usize::try_from(had).ok());
-        let had = had.filter(|had| *had <= self.risked);
-        had.map(|had| self.forget(had)).is_some()
+        let received = offset.checked_sub(self.start).and_then(|received| usize::try_from(received).ok());
+        let received = received.filter(|received| *received <= self.ever_sent);
+        received.map(|received| self.discard_front(received)).is_some()
     }
 
-    fn forget(&mut self, first: usize) {
-        drop(self.kept.drain(..first));
+    fn discard_front(&mut self, first: usize) {
+        drop(self.buffer.drain(..first));
         self.start += first as u64;
         self.sent = self.sent.saturating_sub(first);
-        self.risked = self.risked.saturating_sub(first);
+        self.ever_sent = self.ever_sent.saturating_sub(first);
     }
 
     /// The next message for the current connection.
@@ -126,51 +128,51 @@ impl Typing {
         if !self.has_message() {
             return None;
         }
-        if self.sent == self.kept.len() {
-            self.end = End::Said;
+        if self.sent == self.buffer.len() {
+            self.end = End::Sent;
             return Some(Message::CloseInput(true));
         }
         let until = self.sendable().min(self.sent + PIECE_BYTES);
-        let data: Vec<u8> = self.kept.range(self.sent..until).copied().collect();
+        let data: Vec<u8> = self.buffer.range(self.sent..until).copied().collect();
         let offset = self.start + self.sent as u64;
         self.sent = until;
-        self.risked = self.risked.max(until);
-        if self.way == Way::Counted {
+        self.ever_sent = self.ever_sent.max(until);
+        if self.route == Route::Counted {
             return Some(Message::Typed(AttachTyped { offset, data: data.into() }));
         }
         // Its arrival will never be confirmed.
-        self.unsure += data.len();
-        self.forget(until);
+        self.sent_uncounted += data.len();
+        self.discard_front(until);
         Some(Message::Input(data.into()))
     }
 
-    /// Whether [`Self::next_message`] has one.
+    /// Whether [`Self::next_message`] would return a message.
     #[must_use]
     pub fn has_message(&self) -> bool {
-        let is_end = self.end == End::Reached && self.sent == self.kept.len();
-        self.way != Way::Unknown && (self.sent < self.sendable() || is_end)
+        let is_end = self.end == End::Reached && self.sent == self.buffer.len();
+        self.route != Route::Unknown && (self.sent < self.sendable() || is_end)
     }
 
     fn sendable(&self) -> usize {
-        if self.way == Way::Counted { self.kept.len().min(UNCONFIRMED_MAX) } else { self.kept.len() }
+        if self.route == Route::Counted { self.buffer.len().min(UNCONFIRMED_MAX) } else { self.buffer.len() }
     }
 
     /// Whether the host confirms what it has received.
     #[must_use]
     pub fn is_counted(&self) -> bool {
-        self.way == Way::Counted
+        self.route == Route::Counted
     }
 
     /// Bytes that the host may not have.
     #[must_use]
     pub fn waiting(&self) -> usize {
-        self.kept.len()
+        self.buffer.len()
     }
 
-    /// Another caller drives now: discards the input that has not arrived, and returns its size.
+    /// Discards the unconfirmed input and returns its size. Call it when another caller has taken over the keyboard.
     pub fn give_up(&mut self) -> usize {
-        let lost = self.kept.len();
-        self.forget(lost);
+        let lost = self.buffer.len();
+        self.discard_front(lost);
         lost
     }
 }
@@ -211,8 +213,8 @@ impl Taken {
     /// The part of a piece that comes next; empty when the host already has it, or earlier bytes are missing.
     #[must_use]
     pub fn fresh<'a>(&self, id: &str, offset: u64, data: &'a [u8]) -> &'a [u8] {
-        let had = self.of(id).and_then(|taken| taken.checked_sub(offset));
-        had.and_then(|had| data.get(usize::try_from(had).ok()?..)).unwrap_or_default()
+        let received = self.of(id).and_then(|taken| taken.checked_sub(offset));
+        received.and_then(|received| data.get(usize::try_from(received).ok()?..)).unwrap_or_default()
     }
 
     /// The program has been given this many more bytes of the input.
@@ -245,7 +247,7 @@ mod tests {
         connections: Vec<Connection>,
         connected: bool,
         /// For how many bytes the caller was told that they may be missing.
-        doubtful: usize,
+        maybe_lost: usize,
         ends: usize,
     }
 
@@ -270,17 +272,17 @@ mod tests {
             let typing = Typing::new("a".to_owned());
             let (typed, program, connections) = (Vec::new(), Vec::new(), Vec::new());
             let host = Taken::default();
-            Self { typing, typed, host, program, connections, connected: false, doubtful: 0, ends: 0 }
+            Self { typing, typed, host, program, connections, connected: false, maybe_lost: 0, ends: 0 }
         }
 
         fn open(&mut self, counted: bool) {
             self.connections.push(Connection::default());
             self.connected = true;
             let taken = counted.then(|| self.host.begin("a", |_| false));
-            self.doubtful += self.typing.opened(taken);
+            self.maybe_lost += self.typing.opened(taken);
         }
 
-        /// Ten bytes are a piece here, so that pieces are cut as well.
+        /// Sends the caller's next message, split into pieces of ten bytes so that a broken connection can lose part of it.
         fn write(&mut self) -> bool {
             // Without a connection the caller takes no message: on an uncounted route it would be lost.
             let message = if self.connected { self.typing.next_message() } else { None };
@@ -323,7 +325,7 @@ mod tests {
             answer.map(|taken| assert!(self.typing.taken(taken))).is_some()
         }
 
-        fn happens(&mut self, event: &Event, counted: bool) {
+        fn apply(&mut self, event: &Event, counted: bool) {
             match event {
                 Event::Type(bytes) => {
                     let next = self.typed.len();
@@ -348,14 +350,14 @@ mod tests {
         }
 
         /// Messages in flight on the newest connection are lost.
-        fn leave(&mut self) {
+        fn lose_in_flight(&mut self) {
             if let Some(newest) = self.connections.last_mut() {
                 newest.up.clear();
             }
         }
 
-        /// Finally, a connection that does not break.
-        fn settle(&mut self) {
+        /// Ends the input and delivers the rest over a connection that does not break.
+        fn deliver_rest(&mut self) {
             self.typing.finish();
             self.open(true);
             let newest = self.connections.len() - 1;
@@ -378,42 +380,42 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_breaks_typed_text_arrives_once_in_order_and_whole(
+        fn typed_text_arrives_once_and_in_order_over_breaking_connections(
             events in prop::collection::vec(event(), 0..200),
         ) {
             let mut world = World::new();
             for event in &events {
-                world.happens(event, true);
+                world.apply(event, true);
             }
-            world.settle();
+            world.deliver_rest();
             prop_assert_eq!(&world.program, &world.typed);
-            prop_assert_eq!(world.doubtful, 0);
+            prop_assert_eq!(world.maybe_lost, 0);
         }
 
         /// During an upgrade some connections pass an old node or agent. Late pieces from abandoned connections are not covered: the
         /// host accepts input only from the newest one.
         #[test]
-        fn where_some_do_not_count_nothing_comes_twice_and_what_may_be_missing_is_said(
+        fn uncounted_routes_duplicate_nothing_and_possible_losses_are_reported(
             events in prop::collection::vec((event(), any::<bool>()), 0..60),
         ) {
             let mut world = World::new();
             for (event, counted) in &events {
                 if matches!(event, Event::Cut { .. } | Event::Open) {
-                    world.leave();
+                    world.lose_in_flight();
                 }
-                world.happens(event, *counted);
+                world.apply(event, *counted);
             }
-            world.leave();
-            world.settle();
+            world.lose_in_flight();
+            world.deliver_rest();
             let mut rest = world.typed.iter();
             prop_assert!(world.program.iter().all(|byte| rest.any(|typed| typed == byte)), "doubled or out of order");
             let missing = world.typed.len() - world.program.len();
-            prop_assert!(missing <= world.doubtful, "{} missing, {} said", missing, world.doubtful);
+            prop_assert!(missing <= world.maybe_lost, "{} missing, {} said", missing, world.maybe_lost);
         }
     }
 
     #[test]
-    fn no_more_is_sent_than_may_be_held_on_the_way() {
+    fn unconfirmed_bytes_in_flight_are_limited() {
         let mut typing = Typing::new("a".to_owned());
         typing.push(&vec![b'x'; 2 * UNCONFIRMED_MAX]);
         typing.finish();
@@ -427,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn the_input_of_others_does_not_push_out_whoever_is_connected() {
+    fn the_input_of_a_connected_caller_is_never_evicted() {
         let mut host = Taken::default();
         host.begin("mine", |_| false);
         host.add("mine", 7);
@@ -438,14 +440,14 @@ mod tests {
     }
 
     #[test]
-    fn what_somebody_else_took_over_from_is_given_up_and_counted() {
+    fn unconfirmed_input_is_discarded_and_reported_after_a_takeover() {
         let mut typing = Typing::new("a".to_owned());
         typing.opened(Some(0));
         typing.push(b"abcdef");
         typing.next_message();
         assert!(typing.taken(2));
         assert_eq!(typing.give_up(), 4);
-        // Driving again, over a new connection: the host resumes where it was.
+        // The caller gets the keyboard back over a new connection, and continues at the host's offset.
         assert_eq!(typing.opened(Some(2)), 0);
         typing.push(b"x");
         assert_eq!(typing.next_message(), Some(Message::Typed(AttachTyped { offset: 2, data: "x".into() })));

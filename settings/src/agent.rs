@@ -28,16 +28,17 @@ pub struct AgentSection {
     pub retain_runners: u32,
     /// Keep at most this much of their output.
     pub retain_bytes: u64,
-    /// Between two checkpoints within a turn.
+    /// Seconds between two checkpoints (snapshots of a session's files) while its agent program is working.
     pub checkpoint_seconds: u32,
     pub model_proxy: ModelProxy,
     /// Comma-separated programs that are run with `--version`, for launches that require a version.
     pub programs: String,
-    /// Below this share of available memory the host takes no new runners; below half of it, sessions are parked; 0 = never.
+    /// Below this percentage of available memory the host takes no new runners. Below half of it, the host parks (stops and saves)
+    /// sessions. 0 turns both off.
     pub memory_reserve_percent: u32,
     /// The minimum isolation of this host's runners.
     pub isolation: Isolation,
-    /// Homes and sessions of people's accounts. Every user must be able to reach it.
+    /// The directory for the homes and sessions of the accounts that [`Isolation::User`] creates. Every user must be able to enter it.
     pub accounts_dir: PathBuf,
     /// The user and group ids of those accounts, which nothing else may use.
     pub uid_min: u32,
@@ -58,7 +59,7 @@ impl Default for AgentSection {
             memory_reserve_percent: 10,
             isolation: Isolation::Process,
             accounts_dir: "/var/lib/stratavore-accounts".into(),
-            // Above what sssd and systemd hand out, and below what old programs take for negative.
+            // Above the ids that sssd and systemd assign, and below 2^31, which old programs read as negative.
             uid_min: 2_100_000_000,
             uid_max: 2_100_999_999,
         }
@@ -73,7 +74,8 @@ pub enum Isolation {
     User,
 }
 
-/// Without the proxy runners have the API keys themselves, and their usage is estimated.
+/// Whether requests to model providers go through a proxy on the host, which holds the API keys and counts tokens. Without it, runners have
+/// the keys themselves, and their usage is estimated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ModelProxy {

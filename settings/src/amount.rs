@@ -1,9 +1,9 @@
-//! Amounts as people type them, on a command line and in files.
+//! Parses amounts of memory, CPU and tokens as people type them on a command line and in files.
 
 /// Bytes: `512M`, `2G`, `1.5GiB`; K, M, G, T are powers of 1024.
 ///
 /// # Errors
-/// How to write it.
+/// A message that shows the accepted forms.
 pub fn bytes(text: &str) -> Result<u64, String> {
     const HELP: &str = "write it like 512M, 2G or 1.5GiB";
     let text = text.trim();
@@ -19,7 +19,7 @@ pub fn bytes(text: &str) -> Result<u64, String> {
         _ => return Err(HELP.to_owned()),
     };
     let bytes = number * 1024f64.powi(power);
-    // Beyond 2^53 a float no longer names every byte, and no machine has that much.
+    // Above 2^53 a float cannot represent every integer, and no machine has that much memory.
     if !(1.0..=9_007_199_254_740_992.0).contains(&bytes) {
         return Err(HELP.to_owned());
     }
@@ -29,7 +29,7 @@ pub fn bytes(text: &str) -> Result<u64, String> {
 /// CPU in thousandths of a core: `2`, `0.5`, `500m`.
 ///
 /// # Errors
-/// How to write it.
+/// A message that shows the accepted forms.
 pub fn cpu_milli(text: &str) -> Result<u32, String> {
     const HELP: &str = "write it like 2, 0.5 or 500m (thousandths of a core)";
     let milli = match text.strip_suffix('m') {

@@ -1,5 +1,6 @@
-//! Context files: which cluster to talk to, and as whom. One file for all contexts of a person, or one of its own
-//! (`admin.yaml` of a new cluster); both have the same shape and mode 0600, because they hold private keys.
+//! Reads and writes context files. A context is a saved login of the command line: a cluster's addresses and a user's credentials. A person
+//! keeps all contexts in one file, and a new cluster writes its first one to `admin.yaml`. Both kinds of file have the same format and mode
+//! 0600, because they hold private keys.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -142,7 +143,7 @@ impl Contexts {
         })
     }
 
-    /// Loads `path`, lets `change` work on it and saves it, while no other program does the same.
+    /// Loads `path`, applies `change` and saves the result, under a lock that excludes other programs.
     ///
     /// # Errors
     /// The errors of [`Contexts::load`], [`Contexts::save`] and `change`; nothing is saved if `change` fails.
@@ -210,7 +211,7 @@ impl Contexts {
         Ok(())
     }
 
-    /// Removes a context; afterwards none is current if it was. False when there was none of that name.
+    /// Removes a context. If it was the current one, no context is current afterwards. Returns false if there was none of that name.
     pub fn remove(&mut self, name: &str) -> bool {
         if self.current_context.as_deref() == Some(name) {
             self.current_context = None;
@@ -234,8 +235,8 @@ pub struct Resolved {
     pub path: PathBuf,
 }
 
-/// What `--context` means: a file if `wanted` holds `/` or ends in `.yaml` or `.yml`, else a name in `contexts_file`; without it
-/// the current context there.
+/// Finds the context that `--context` selects. `wanted` is a file if it contains `/` or ends in `.yaml` or `.yml`, and otherwise a name in
+/// `contexts_file`. `None` selects the current context of `contexts_file`.
 ///
 /// # Errors
 /// As [`Contexts::load`] and [`Contexts::get`]; [`ContextError::MissingFile`] for a named file only.

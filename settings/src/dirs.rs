@@ -11,7 +11,8 @@ use sha2::{Digest, Sha256};
 
 /// Longest path of a unix socket: `sun_path` has 108 bytes with the final zero.
 pub const SOCKET_PATH_MAX: usize = 107;
-/// Room that a directory from [`socket_dir`] leaves for `/NAME`: a runner id, an epoch and a suffix.
+/// Bytes that a directory from [`socket_dir`] leaves for a socket's name, which consists of a runner id, the number of its start and a
+/// suffix.
 pub const SOCKET_NAME_MAX: usize = 42;
 
 /// Why a directory cannot be used.
@@ -43,7 +44,7 @@ pub fn state_dir() -> Result<PathBuf, DirsError> {
     Ok(base()?.state_dir().ok_or(DirsError::NoHome)?.join("stratavore"))
 }
 
-/// The contexts of the command line.
+/// The file with the command line's saved logins.
 ///
 /// # Errors
 /// [`DirsError::NoHome`].
@@ -51,7 +52,7 @@ pub fn contexts_file() -> Result<PathBuf, DirsError> {
     Ok(config_dir()?.join("contexts.yaml"))
 }
 
-/// Eight hexadecimal digits that tell the agents of one machine apart.
+/// Eight hexadecimal digits that tell the agents of one machine apart. This is the `scope` for [`socket_dir`].
 #[must_use]
 pub fn host_scope(host_id: &str) -> String {
     Sha256::digest(host_id).iter().take(4).map(|byte| format!("{byte:02x}")).collect()
@@ -89,7 +90,10 @@ fn first_usable(parents: &[PathBuf], scope: &str, uid: u32) -> Result<PathBuf, D
     let mut tried = Vec::new();
     for parent in parents {
         let dir = parent.join(scope);
-        match private(parent, uid).and_then(|()| private(&dir, uid)).and_then(|()| short(&dir)) {
+        match ensure_private(parent, uid)
+            .and_then(|()| ensure_private(&dir, uid))
+            .and_then(|()| check_length(&dir))
+        {
             Ok(()) => return Ok(dir),
             Err(error) => tried.push(format!("{}: {error}", dir.display())),
         }
@@ -98,7 +102,7 @@ fn first_usable(parents: &[PathBuf], scope: &str, uid: u32) -> Result<PathBuf, D
 }
 
 /// Creates `dir` with mode 0700, or reuses it if it is a real directory that we own: in /tmp, other users can create the path first.
-fn private(dir: &Path, uid: u32) -> io::Result<()> {
+fn ensure_private(dir: &Path, uid: u32) -> io::Result<()> {
     match fs::DirBuilder::new().mode(0o700).create(dir) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
         Ok(()) | Err(_) => {}
@@ -113,7 +117,7 @@ fn private(dir: &Path, uid: u32) -> io::Result<()> {
     Ok(())
 }
 
-fn short(dir: &Path) -> io::Result<()> {
+fn check_length(dir: &Path) -> io::Result<()> {
     let length = dir.as_os_str().as_bytes().len() + 1 + SOCKET_NAME_MAX;
     if length > SOCKET_PATH_MAX {
         return Err(io::Error::other(format!(

@@ -7,19 +7,19 @@ use crate::chain;
 
 /// The exit codes of one program.
 pub trait Code: Copy + fmt::Debug {
-    /// For anything without a code of its own.
+    /// The exit code for a failure that has no specific one.
     const GENERIC: Self;
 
-    /// The cause of a failure that names none.
+    /// The default cause, shown for a failure whose own `cause` is empty.
     fn cause(self) -> &'static str;
 
-    /// The next step of a failure that names none.
+    /// The default next step, shown for a failure whose own `next` is empty.
     fn next(self) -> &'static str {
         "look at the log above, then start it again"
     }
 }
 
-/// A command that failed. An empty cause or next step is filled in by the code.
+/// A failed command. If `cause` or `next` is empty, the exit code's default text is shown instead.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure<C> {
     pub code: C,
@@ -29,17 +29,17 @@ pub struct Failure<C> {
 }
 
 impl<C: Code> Failure<C> {
-    /// Each text is one line.
+    /// Creates a failure. Each text must be a single line.
     pub fn new(code: C, error: impl Into<String>, cause: impl Into<String>, next: impl Into<String>) -> Self {
         Self { code, error: error.into(), cause: cause.into(), next: next.into() }
     }
 
-    /// From an error, its sources as the cause.
+    /// Creates a failure from an error, with the error's sources as the cause.
     pub fn of(code: C, error: &dyn Error, next: impl Into<String>) -> Self {
         Self::new(code, error.to_string(), error.source().map(chain).unwrap_or_default(), next)
     }
 
-    /// From a message of the form `what: why`, as errors print themselves.
+    /// Creates a failure from a message of the form `what: why`, which it splits into error and cause.
     pub fn saying(code: C, message: impl AsRef<str>, next: impl Into<String>) -> Self {
         let message = message.as_ref();
         let (error, cause) = message.split_once(": ").unwrap_or((message, ""));

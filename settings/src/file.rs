@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-/// Ours have a few KiB; a wrong path (a disk image, `/dev/zero`) must not fill memory.
+/// Our files have a few KiB. The limit keeps a wrong path (a disk image, `/dev/zero`) from filling memory.
 pub(crate) const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The text of a file in UTF-8 or UTF-16, without its byte order mark. `None` when it has more than 1 MiB.

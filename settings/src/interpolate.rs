@@ -1,4 +1,5 @@
-//! `${NAME}`, `${NAME:-default}` and `${NAME:?message}` in a value. Any other `$` is a dollar sign; `$${` is a literal `${`.
+//! Substitutes environment variables in a configuration value: `${NAME}`, `${NAME:-default}` and `${NAME:?message}`. A bare `$NAME` is
+//! substituted only if that variable is set, with a warning. Any other `$` is a dollar sign, and `$${` is a literal `${`.
 
 use serde_json::Value;
 use serde_saphyr::PropertySyntax;
@@ -50,7 +51,7 @@ fn escape(text: &str, is_secret: bool, environment: &Environment, warn: &mut dyn
             }
             "$"
         } else if is_set && name != "_" && (!is_secret || text.len() == name.len() + 1) {
-            // Files for the first release may rely on it.
+            // The first release substituted a bare `$NAME`, and existing files may rely on that.
             warn(format!("${name} is read as a variable, since one is set; write ${{{name}}}"));
             "$"
         } else {

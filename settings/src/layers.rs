@@ -1,4 +1,5 @@
-//! Merges defaults, files, variables and flags. A value is parsed the same way wherever it comes from.
+//! Merges the layers of a configuration, each of which overrides the previous ones: defaults, files, environment variables and flags. A
+//! value is parsed the same way in every layer. The nodes and the agent share one file, so each skips the other's ("foreign") sections.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -14,7 +15,7 @@ use crate::yaml::{Leaf, Place};
 use crate::{file, interpolate, quotas, sections, tilde, tree, yaml};
 
 /// Keys with these suffixes name a file or a directory.
-const PATHS: [&str; 3] = ["_file", "_dir", "_socket"];
+const PATH_SUFFIXES: [&str; 3] = ["_file", "_dir", "_socket"];
 
 /// Puts the layers of `sources` together.
 ///
@@ -29,14 +30,18 @@ pub fn load<T: DeserializeOwned + Serialize + Default>(sources: Sources) -> Resu
         tree: defaults.clone(),
         origins: BTreeMap::new(),
     };
-    let mut layers =
-        Layers { own: tree::sections(&defaults), defaults, environment: &sources.environment, loaded };
+    let mut layers = Layers {
+        own_sections: tree::sections(&defaults),
+        defaults,
+        environment: &sources.environment,
+        loaded,
+    };
     match &sources.config {
         Some(path) if path.try_exists().is_ok_and(|exists| !exists) => {
             return Err(ConfigError::Missing { path: path.clone() });
         }
         Some(path) => layers.add_file(path)?,
-        None => sources.search.iter().rev().try_for_each(|path| layers.look_for(path))?,
+        None => sources.search.iter().rev().try_for_each(|path| layers.add_file_if_present(path))?,
     }
     layers.add_variables()?;
     sources.flags.into_iter().try_for_each(|flag| layers.add_flag(flag))?;
@@ -45,13 +50,14 @@ pub fn load<T: DeserializeOwned + Serialize + Default>(sources: Sources) -> Resu
 
 struct Layers<'a, T> {
     defaults: Value,
-    own: BTreeSet<String>,
+    own_sections: BTreeSet<String>,
     environment: &'a Environment,
     loaded: Loaded<T>,
 }
 
 impl<T: DeserializeOwned> Layers<'_, T> {
-    fn look_for(&mut self, path: &Path) -> Result<(), ConfigError> {
+    /// Adds the file at `path`, or else the one that ends in `.yml` instead, if either exists.
+    fn add_file_if_present(&mut self, path: &Path) -> Result<(), ConfigError> {
         let short = path.with_extension("yml");
         if path.exists() && short.exists() {
             self.loaded.warnings.insert(format!(
@@ -70,7 +76,8 @@ impl<T: DeserializeOwned> Layers<'_, T> {
         let wrong =
             |((line, column), message)| ConfigError::File { path: path.to_owned(), line, column, message };
         let mut leaves = yaml::leaves(&text).map_err(wrong)?;
-        let old_quotas = leaves.iter_mut().filter(|_| self.own.contains("quotas")).filter_map(quotas::rename);
+        let old_quotas =
+            leaves.iter_mut().filter(|_| self.own_sections.contains("quotas")).filter_map(quotas::rename);
         self.loaded.warnings.extend(old_quotas.map(|text| format!("{}: {text}", path.display())));
         // A key's current name wins over its old one.
         leaves.sort_by_key(|leaf| sections::renamed(&leaf.path).is_none());
@@ -79,7 +86,7 @@ impl<T: DeserializeOwned> Layers<'_, T> {
                 leaf.path = leaf.path.replacen(old, new, 1);
                 format!("{old} is called {new} now; rename it")
             });
-            if sections::is_foreign(tree::section_of(&leaf.path), &self.own) {
+            if sections::is_foreign(tree::section_of(&leaf.path), &self.own_sections) {
                 continue;
             }
             let retired = sections::retired(&leaf.path);
@@ -94,6 +101,7 @@ impl<T: DeserializeOwned> Layers<'_, T> {
         Ok(())
     }
 
+    /// Applies one key of `file`, after substituting variables in its value.
     fn add_leaf(&mut self, file: &Path, leaf: Leaf) -> Result<(), (Place, String)> {
         let Leaf { path, keys_at, value_at, mut value } = leaf;
         self.check_keys(&path)
@@ -114,12 +122,12 @@ impl<T: DeserializeOwned> Layers<'_, T> {
         {
             return Ok(());
         }
-        let value = if is_unset { default } else { self.typed(&path, value).map_err(wrong)? };
+        let value = if is_unset { default } else { self.parse_for_key(&path, value).map_err(wrong)? };
         self.put(&path, value, &Origin::File(file.to_owned()));
         Ok(())
     }
 
-    /// Names the first part of `path` that its section does not have, with its depth.
+    /// Checks that every part of the dotted `path` is a known key. The error holds the depth of the first unknown part and a message.
     fn check_keys(&self, path: &str) -> Result<(), (usize, String)> {
         let mut section = &self.defaults;
         for (depth, key) in path.split('.').enumerate() {
@@ -144,33 +152,35 @@ impl<T: DeserializeOwned> Layers<'_, T> {
 
     fn add_variables(&mut self) -> Result<(), ConfigError> {
         for (name, path, text) in self.environment.overrides() {
-            if sections::is_foreign(tree::section_of(&path), &self.own) {
+            if sections::is_foreign(tree::section_of(&path), &self.own_sections) {
                 continue;
             }
             let wrong = |message| ConfigError::Variable { name: name.to_owned(), message };
             self.check_keys(&path).map_err(|(_, message)| wrong(message))?;
             let is_null =
                 matches!(text, "null" | "~") && tree::get(&self.defaults, &path).is_some_and(Value::is_null);
-            let value = if is_null { Value::Null } else { self.typed(&path, text.into()).map_err(wrong)? };
+            let value =
+                if is_null { Value::Null } else { self.parse_for_key(&path, text.into()).map_err(wrong)? };
             self.put(&path, value, &Origin::Variable(name.to_owned()));
         }
         self.warn_of_single_underscores();
         Ok(())
     }
 
-    /// Such a variable sets nothing: it may be there for a `${NAME}`, or for another program.
+    /// Warns about a variable that has `_` where `__` would set a key. It is not an error, since it may be meant for a `${NAME}` or for
+    /// another program.
     fn warn_of_single_underscores(&mut self) {
         let mut warnings = Vec::new();
         tree::leaves(&self.loaded.tree, "", &mut |path, value| {
-            let right = Environment::name_of(path);
+            let correct_name = Environment::name_of(path);
             let similar = self.environment.variables().filter(|(name, text)| {
-                **name == right.replace("__", "_")
+                **name == correct_name.replace("__", "_")
                     && !text.is_empty()
-                    && self.environment.get(&right).is_none()
+                    && self.environment.get(&correct_name).is_none()
             });
             for (name, text) in similar {
-                if self.typed(path, text.as_str().into()).as_ref() != Ok(value) {
-                    warnings.push(format!("the variable {name} sets nothing; {right} sets {path}"));
+                if self.parse_for_key(path, text.as_str().into()).as_ref() != Ok(value) {
+                    warnings.push(format!("the variable {name} sets nothing; {correct_name} sets {path}"));
                 }
             }
         });
@@ -178,15 +188,15 @@ impl<T: DeserializeOwned> Layers<'_, T> {
     }
 
     fn add_flag(&mut self, flag: Flag) -> Result<(), ConfigError> {
-        let value = flag.value.and_then(|value| self.typed(flag.path, value));
+        let value = flag.value.and_then(|value| self.parse_for_key(flag.path, value));
         let value = value.map_err(|message| ConfigError::Flag { name: flag.name.to_owned(), message })?;
         self.put(flag.path, value, &Origin::Flag(flag.name));
         Ok(())
     }
 
     /// The first interpretation that the key accepts: the text itself, the text in lower case, or the number or boolean that it spells.
-    fn typed(&self, path: &str, mut value: Value) -> Result<Value, String> {
-        if let Some(text) = value.as_str().filter(|_| PATHS.iter().any(|end| path.ends_with(end))) {
+    fn parse_for_key(&self, path: &str, mut value: Value) -> Result<Value, String> {
+        if let Some(text) = value.as_str().filter(|_| PATH_SUFFIXES.iter().any(|end| path.ends_with(end))) {
             value = tilde::expand(text, self.environment.get("HOME")).into();
         }
         let default = tree::get(&self.defaults, path).unwrap_or(&Value::Null);

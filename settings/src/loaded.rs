@@ -43,7 +43,7 @@ pub struct Loaded<T> {
 /// One line of `config show`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Row {
-    /// Dotted.
+    /// The key's path, such as `daemon.grpc_port`.
     pub path: String,
     /// JSON; `"..."` for a secret.
     pub value: String,
@@ -83,7 +83,7 @@ impl<T> Loaded<T> {
     }
 }
 
-/// A secret that is set, or an address with a login in it.
+/// Whether a value must not be printed: a secret that is set, or an address that contains `user:password@`.
 pub(crate) fn is_hidden(path: &str, value: &Value) -> bool {
     let has_login = value.to_string().rsplit_once('@').is_some_and(|(login, _)| login.contains(':'));
     has_login || (is_secret(path) && !value.is_null() && *value != "")

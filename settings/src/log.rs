@@ -15,7 +15,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::stderr::{LineWriter, Queue};
 
-/// One for the process, as standard error is.
+/// The queue of lines for standard error, shared by the whole process.
 static QUEUE: Queue = Queue::new();
 
 /// How lines look.
@@ -79,7 +79,7 @@ impl LogOptions {
     pub fn filter(&self) -> Result<EnvFilter, LogError> {
         let refused = |source| LogError::Level { text: self.level.clone(), source };
         let directives = self.directives();
-        // The filter takes any word for the name of a program that may log everything, which silences all others, ours too.
+        // `EnvFilter` reads an unknown word as a target name, which would silence all other targets, including ours.
         if directives.split(',').all(is_unknown_word) {
             return Err(refused(None));
         }
@@ -96,7 +96,8 @@ impl LogOptions {
         Self { format: self.format, level }
     }
 
-    /// Libraries log every step at `info`: an election alone is twenty lines.
+    /// The filter directives for `level`. A plain level applies only to our crates, because libraries log every step at `info`: a Raft
+    /// election alone is twenty lines.
     fn directives(&self) -> String {
         match self.level.trim().to_ascii_lowercase().as_str() {
             "" => "warn,stratavore=info".to_owned(),
@@ -115,15 +116,15 @@ impl LogOptions {
     }
 }
 
-/// Sets up log output for this process; its last act should be [`finish`].
+/// Sets up log output for this process. Call [`finish`] before the process exits.
 ///
 /// # Errors
 /// [`LogError::Level`], [`LogError::Twice`] on a second call, or [`LogError::Thread`].
 pub fn init(options: &LogOptions) -> Result<(), LogError> {
     dispatch(options, Lines)?.try_init()?;
     let options = options.clone();
-    QUEUE.start(std::io::stderr(), move |lines| missing(&options, lines))?;
-    std::panic::set_hook(Box::new(panicked));
+    QUEUE.start(std::io::stderr(), move |lines| report_dropped(&options, lines))?;
+    std::panic::set_hook(Box::new(log_panic));
     Ok(())
 }
 
@@ -132,7 +133,7 @@ pub fn finish(last: &str) {
     if QUEUE.start(std::io::stderr(), |_| ()).is_ok() {
         QUEUE.finish(last.as_bytes());
     } else {
-        // With a full process table, blocking on the reader is better than exiting silently.
+        // The writer thread could not start. Blocking on the reader is better than exiting silently.
         std::io::stderr().write_all(last.as_bytes()).ok();
     }
 }
@@ -172,7 +173,7 @@ fn is_unknown_word(directive: &str) -> bool {
 }
 
 /// Reports dropped lines in the log's own format. Runs on the writer thread, so it may block.
-fn missing(options: &LogOptions, lines: u64) {
+fn report_dropped(options: &LogOptions, lines: u64) {
     if let Ok(dispatch) = dispatch(options, std::io::stderr) {
         tracing::dispatcher::with_default(&dispatch, || {
             tracing::warn!(lines, "lines of this log are missing here: nobody read them in time");
@@ -181,7 +182,7 @@ fn missing(options: &LogOptions, lines: u64) {
 }
 
 /// Logs the panic message, which the standard library would write directly to standard error, blocking on its reader.
-fn panicked(panic: &PanicHookInfo<'_>) {
+fn log_panic(panic: &PanicHookInfo<'_>) {
     let backtrace = Backtrace::capture();
     let thread = std::thread::current();
     let thread = thread.name().unwrap_or_default();
@@ -201,7 +202,7 @@ mod tests {
         let with = |level: &str| LogOptions { level: level.to_owned(), ..LogOptions::default() }.directives();
         assert_eq!(with("debug"), "warn,stratavore=debug");
         assert_eq!(with("error"), "error");
-        // Other programs' name for the level, and what a compose file passes for an unset variable.
+        // "warning" is other programs' name for `warn`, and a compose file passes "" for an unset variable.
         assert_eq!(with("warning"), "warn");
         assert_eq!(with(""), with("info"));
         assert_eq!(with("debug,hyper=off"), "debug,hyper=off");

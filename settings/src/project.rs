@@ -1,4 +1,5 @@
-//! `.stratavore.yaml` at the top of a work tree, as a launch reads it. Its section `workspace` is for checkpoints.
+//! Reads `.stratavore.yaml`, the project settings at the top of a work tree, when a runner is launched. The section `workspace` is skipped
+//! here; the code that takes checkpoints of a session's files reads it.
 
 use std::fs::File;
 use std::io::Read;
@@ -28,12 +29,12 @@ pub struct ProjectFile {
     quotas: [Option<u64>; 4],
     pub model: String,
     pub max_tokens: u64,
-    /// For whoever launches.
+    /// Warnings to show to the person who launches.
     pub warnings: Vec<String>,
 }
 
 impl ProjectFile {
-    /// Empty if the tree has no such file.
+    /// Reads the file in the directory `tree`. Returns the defaults if there is none.
     ///
     /// # Errors
     /// Why it cannot be used, with the line.
@@ -90,7 +91,7 @@ impl ProjectFile {
         let text = match &leaf.value {
             _ if section == "workspace" => return Ok(None),
             Value::Null => return Ok(None),
-            // Most likely a limit, which a warning would leave without effect.
+            // This is most likely a misplaced limit. It is an error, because with only a warning the launch would run without the limit.
             _ if path.starts_with("max_") || section == "quota" => {
                 return Err(format!("{path} belongs in the section quotas, indented below `quotas:`"));
             }
@@ -110,7 +111,7 @@ impl ProjectFile {
         };
         match (section, key) {
             _ if text.is_empty() => {}
-            ("quotas", _) => self.take_quota(key, text)?,
+            ("quotas", _) => self.apply_quota(key, text)?,
             ("project", "name") => self.name = text.into(),
             ("project", "description") => self.description = one_line(text),
             ("claude", "model") => self.model = one_line(text),
@@ -130,7 +131,7 @@ impl ProjectFile {
         Ok(None)
     }
 
-    fn take_quota(&mut self, key: &str, text: &str) -> Result<(), String> {
+    fn apply_quota(&mut self, key: &str, text: &str) -> Result<(), String> {
         let unknown = || format!("quotas has no key {key:?}, only {}", Quota::ALL.map(Quota::key).join(", "));
         let quota = Quota::ALL.into_iter().find(|quota| quota.key() == key).ok_or_else(unknown)?;
         let amount = quota.amount(text).map_err(|how| format!("quotas.{key} cannot be {text:?}; {how}"))?;
@@ -141,7 +142,7 @@ impl ProjectFile {
     }
 }
 
-/// Sanitizes text for a row and a terminal, whatever a repository contains.
+/// Makes untrusted text from a repository safe to store and print: one line of limited length without control characters.
 fn one_line(text: &str) -> String {
     let words: Vec<_> =
         text.split(|it: char| it.is_control() || it == ' ').filter(|it| !it.is_empty()).collect();

@@ -1,5 +1,5 @@
-//! The `quotas` section, which has the same form in `.stratavore.yaml` and in node configuration, and its amounts as `quotas set`
-//! accepts them.
+//! Parses quota names and amounts. They have the same form in a project's `.stratavore.yaml`, in the `quotas` section of a node's
+//! configuration, and in the command `quotas set`.
 
 use serde_json::Value;
 
@@ -9,7 +9,7 @@ use crate::yaml::Leaf;
 /// Amounts that mean no limit.
 const NONE: [&str; 2] = ["none", "unlimited"];
 
-/// The predecessor's keys, their current names, and the unit that the old names implied.
+/// Old key names that are still accepted, each with its quota and the unit that the old name implied.
 const RENAMED: [(&str, Quota, &str); 3] = [
     ("max_concurrent_runners", Quota::Runners, ""),
     ("max_memory_mb", Quota::Memory, "M"),
@@ -28,7 +28,7 @@ pub enum Quota {
 impl Quota {
     pub const ALL: [Self; 4] = [Self::Runners, Self::Cpu, Self::Memory, Self::TokensPerDay];
 
-    /// On the command line.
+    /// The quota's name on the command line.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -39,16 +39,16 @@ impl Quota {
         }
     }
 
-    /// In files.
+    /// The quota's key in files.
     #[must_use]
     pub fn key(self) -> String {
         self.name().replace('-', "_")
     }
 
-    /// Runners, thousandths of a core, bytes or tokens; 0 for `none`.
+    /// Parses an amount into runners, thousandths of a core, bytes or tokens. `none` gives 0.
     ///
     /// # Errors
-    /// How to write it.
+    /// A message that shows the accepted forms.
     pub fn amount(self, text: &str) -> Result<u64, String> {
         let text = text.trim().to_lowercase();
         if NONE.contains(&text.as_str()) {
@@ -73,7 +73,7 @@ fn cpu_milli(text: &str) -> Option<u64> {
     }
 }
 
-/// A bare number is MiB. A point in it could be a thousands separator.
+/// A bare number means MiB. `2.048` and `2.048M` are refused, because the point could be a thousands separator.
 fn memory_bytes(text: &str) -> Option<u64> {
     if text.ends_with(|last: char| last.is_ascii_digit()) {
         return text.parse::<u64>().ok()?.checked_mul(1 << 20);
@@ -84,7 +84,7 @@ fn memory_bytes(text: &str) -> Option<u64> {
     amount::bytes(text).ok().filter(|_| !is_grouped)
 }
 
-/// Gives a predecessor's key its current name, and its value the unit that the old name implied; returns the warning for that.
+/// If `leaf` has an old key name, renames it, appends the unit that the old name implied, and returns a warning.
 pub(crate) fn rename(leaf: &mut Leaf) -> Option<String> {
     let (old, quota, unit) =
         RENAMED.into_iter().find(|(old, ..)| leaf.path.strip_prefix("quotas.") == Some(old))?;

@@ -24,7 +24,7 @@ pub(crate) fn is_foreign(section: &str, own: &BTreeSet<String>) -> bool {
     !own.contains(section) && SECTIONS.contains(&section)
 }
 
-/// The predecessor's sections, and their current names.
+/// Old section names that are still accepted, and their current names.
 const RENAMED: [(&str, &str); 2] =
     [("docker.rabbitmq", "messaging.rabbitmq"), ("docker.prometheus", "metrics.prometheus")];
 
@@ -33,7 +33,7 @@ pub(crate) fn renamed(path: &str) -> Option<(&'static str, &'static str)> {
     RENAMED.into_iter().find(|(old, _)| is_within(path, old))
 }
 
-/// Why a key of the predecessor has no effect any more.
+/// If `path` is an old key that no longer has any effect, returns the warning for it.
 pub(crate) fn retired(path: &str) -> Option<&'static str> {
     if path == "docker" {
         return Some("the section docker has no effect; remove it");

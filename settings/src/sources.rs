@@ -1,4 +1,4 @@
-//! Where values come from.
+//! The inputs of a configuration: files, environment variables and command-line flags.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::dirs;
 
-/// Of the whole machine.
+/// The system-wide configuration file.
 const SYSTEM_FILE: &str = "/etc/stratavore/stratavore.yaml";
 
 /// Everything that [`crate::load`] looks at.
@@ -16,16 +16,16 @@ const SYSTEM_FILE: &str = "/etc/stratavore/stratavore.yaml";
 pub struct Sources {
     /// `--config FILE`: replaces the search, and must be there.
     pub config: Option<PathBuf>,
-    /// The files searched without it, highest priority first; missing ones are skipped.
+    /// The files to read when `config` is `None`, highest priority first; missing ones are skipped.
     pub search: Vec<PathBuf>,
-    /// The strongest layer.
+    /// Command-line flags, which override all other sources.
     pub flags: Vec<Flag>,
     /// Overrides and the values of `${NAME}` in files.
     pub environment: Environment,
 }
 
 impl Sources {
-    /// The user's file over the system's file, the process environment, no flags.
+    /// The default sources: the user's file, which overrides the system's file, the process environment, and no flags.
     #[must_use]
     pub fn new(config: Option<PathBuf>) -> Self {
         // Without a home (a service, say) there is no user file.
@@ -63,7 +63,7 @@ impl Flag {
 #[derive(Clone, Default)]
 pub struct Environment(BTreeMap<String, String>);
 
-/// Short names, and the key that each one sets.
+/// Environment variables with short names, and the key that each one sets.
 const SHORT: [(&str, &str); 3] = [
     ("STRATAVORE_LOG_LEVEL", "log.level"),
     ("STRATAVORE_DB_PASSWORD", "database.postgresql.password"),
@@ -82,7 +82,7 @@ impl Environment {
         Self(std::env::vars_os().filter_map(utf8).collect())
     }
 
-    /// For tests and for children.
+    /// An environment with exactly these variables.
     #[must_use]
     pub fn of<const N: usize>(variables: [(&str, &str); N]) -> Self {
         Self(variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into())

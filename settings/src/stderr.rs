@@ -7,11 +7,11 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-/// Maximum bytes queued for the reader: what a node logs in a bad hour.
+/// Maximum bytes queued for the reader: about what a node logs in an hour of failures.
 const WAITING_BYTES_MAX: usize = 1024 * 1024;
 
 /// How long process exit waits for the last lines to be written.
-const LAST_WORDS_TIMEOUT: Duration = Duration::from_secs(2);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long an error waits to be written: the failure that it reports may end the process immediately.
 const ERROR_TIMEOUT: Duration = Duration::from_millis(200);
@@ -25,7 +25,7 @@ enum Piece {
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct QueueState {
     pieces: VecDeque<Piece>,
     bytes: usize,
     /// A piece has been taken and is not written yet.
@@ -35,7 +35,7 @@ struct Waiting {
     is_stuck: bool,
 }
 
-impl Waiting {
+impl QueueState {
     fn add(&mut self, line: &[u8]) {
         self.bytes += line.len();
         self.pieces.push_back(Piece::Line(line.to_vec()));
@@ -45,14 +45,14 @@ impl Waiting {
 /// Lines queued for one writer.
 #[derive(Debug)]
 pub(crate) struct Queue {
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<QueueState>,
     changed: Condvar,
 }
 
 impl Queue {
     /// An empty queue without a writer.
     pub(crate) const fn new() -> Self {
-        let waiting = Waiting {
+        let waiting = QueueState {
             pieces: VecDeque::new(),
             bytes: 0,
             is_writing: false,
@@ -81,13 +81,13 @@ impl Queue {
                     Piece::Line(line) => drop(out.write_all(&line)),
                     Piece::Dropped(lines) => notice(lines),
                 }
-                self.written();
+                self.mark_written();
             }
         };
         thread::Builder::new().name("log".to_owned()).spawn(write).map(drop)
     }
 
-    fn waiting(&self) -> MutexGuard<'_, Waiting> {
+    fn waiting(&self) -> MutexGuard<'_, QueueState> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -118,14 +118,14 @@ impl Queue {
         }
     }
 
-    fn written(&self) {
+    fn mark_written(&self) {
         let mut waiting = self.waiting();
         (waiting.is_writing, waiting.is_stuck) = (false, false);
         self.changed.notify_all();
     }
 
     /// Waits briefly for the queue to drain; only once while the reader is stalled.
-    fn settle(&self) {
+    fn wait_for_error_line(&self) {
         let is_stuck = self.waiting().is_stuck;
         if !is_stuck && !self.drain(ERROR_TIMEOUT) {
             self.waiting().is_stuck = true;
@@ -134,7 +134,7 @@ impl Queue {
 
     /// Waits until everything is written. False when the reader did not take it in time.
     fn drain(&self, timeout: Duration) -> bool {
-        let busy = |waiting: &mut Waiting| waiting.is_writing || !waiting.pieces.is_empty();
+        let busy = |waiting: &mut QueueState| waiting.is_writing || !waiting.pieces.is_empty();
         let waited = self.changed.wait_timeout_while(self.waiting(), timeout, busy);
         !waited.unwrap_or_else(PoisonError::into_inner).1.timed_out()
     }
@@ -145,7 +145,7 @@ impl Queue {
             self.waiting().add(last);
             self.changed.notify_all();
         }
-        self.drain(LAST_WORDS_TIMEOUT);
+        self.drain(EXIT_TIMEOUT);
     }
 }
 
@@ -159,7 +159,7 @@ impl Write for LineWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         self.queue.push(line);
         if self.is_error {
-            self.queue.settle();
+            self.queue.wait_for_error_line();
         }
         Ok(line.len())
     }
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_has_stopped_costs_lines_and_is_told_how_many() {
+    fn a_stalled_reader_loses_lines_and_gets_their_count() {
         let queue = queue();
         let reader = piped(queue);
         let pushed = 40_000;
@@ -200,24 +200,24 @@ mod tests {
         assert!(!queue.drain(MOMENT), "a pipe holds less than this");
         // When the reader resumes, it gets the queued lines, and a count in place of the dropped ones.
         let mut lines = reader.lines().map(Result::unwrap);
-        let (mut next, mut told) = (0, 0);
+        let (mut next, mut notice_count) = (0, 0);
         while next < pushed {
             let line = lines.next().unwrap();
             if let Some(missing) = line.strip_prefix("missing ") {
                 next += missing.parse::<u32>().unwrap();
-                told += 1;
+                notice_count += 1;
             } else {
                 assert!(line.starts_with(&format!("line {next} ")), "{line:?} in the place of {next}");
                 next += 1;
             }
         }
-        assert!(next == pushed && told > 0);
+        assert!(next == pushed && notice_count > 0);
         queue.push(b"later\n");
         assert_eq!(lines.next().unwrap(), "later");
     }
 
     #[test]
-    fn an_error_is_out_before_anything_can_follow_from_it() {
+    fn an_error_is_written_before_the_logging_call_returns() {
         let queue = queue();
         let reader = piped(queue);
         LineWriter { queue, is_error: true }.write_all(b"fatal\n").unwrap();
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_words_come_out_behind_what_was_logged() {
+    fn the_final_message_follows_the_logged_lines() {
         let queue = queue();
         queue.push(b"one\n");
         let reader = piped(queue);

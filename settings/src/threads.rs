@@ -1,17 +1,17 @@
-//! Detects a full process table before a runtime or a database does: those panic or abort without saying why.
+//! Checks at start-up that the process may create enough threads. Otherwise tokio or RocksDB would panic or abort without saying why.
 
 use std::sync::RwLock;
 use std::thread;
 
 use crate::failure::{Code, Failure};
 
-/// What to do about it.
+/// The advice shown when the limit of threads is reached.
 pub const NEXT: &str = "end some processes, or raise the limit (ulimit -u, TasksMax=, kernel.pid_max)";
 
-/// Whether `count` more threads can run concurrently.
+/// Checks that `count` more threads can run at once, by starting them and blocking each on a lock until all have started.
 ///
 /// # Errors
-/// If they cannot, with an exit code on which a service is restarted.
+/// A failure with the generic exit code, after which systemd restarts the service.
 pub fn check_room<C: Code>(count: usize) -> Result<(), Failure<C>> {
     let gate = RwLock::new(());
     thread::scope(|scope| {

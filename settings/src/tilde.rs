@@ -1,4 +1,4 @@
-//! Expands `~` where no shell has: in files, in quotes, and after the `=` of an option.
+//! Expands `~` to the home directory where a shell does not: in files, in quotes, and after the `=` of an option.
 
 use std::ffi::OsString;
 
@@ -34,7 +34,7 @@ pub fn arguments() -> Vec<OsString> {
     in_options(std::env::args_os().collect())
 }
 
-/// The same for any command line.
+/// Expands `~` in the path options of any command line.
 #[must_use]
 pub fn in_options(words: Vec<OsString>) -> Vec<OsString> {
     expand_options(words, home().as_deref())

@@ -1,4 +1,4 @@
-//! Configurations as trees of JSON values with dotted paths.
+//! Helpers for a configuration held as a tree of JSON values, in which a dotted path such as `daemon.grpc_port` addresses a value.
 
 use std::collections::BTreeSet;
 

@@ -12,7 +12,7 @@ pub(crate) type Place = (u64, u64);
 
 /// A key that has no keys below it.
 pub(crate) struct Leaf {
-    /// Dotted.
+    /// The key's path, such as `daemon.grpc_port`.
     pub(crate) path: String,
     /// The location of each part of the path.
     pub(crate) keys_at: Vec<Place>,
@@ -25,7 +25,8 @@ pub(crate) struct Leaf {
 /// Where the text is not valid YAML, and why.
 pub(crate) fn leaves(text: &str) -> Result<Vec<Leaf>, (Place, String)> {
     let wrong = |error| explain(&error, text);
-    // The parser only returns a scalar's text to a caller that knows in advance that a scalar comes next.
+    // The parser returns a scalar's text as written only if asked for a string. So a first pass finds the structure, and a second reads the
+    // text.
     let shape: Value = serde_saphyr::from_str_with_options(text, options()).map_err(wrong)?;
     let mut found = Vec::new();
     match shape {
@@ -43,7 +44,7 @@ pub(crate) fn leaves(text: &str) -> Result<Vec<Leaf>, (Place, String)> {
     Ok(found)
 }
 
-/// Without snippets: they would show passwords and keys.
+/// Parser options. Errors do not quote the source, since it may contain passwords and keys.
 pub(crate) fn options() -> Options {
     serde_saphyr::options! { with_snippet: false }
 }
@@ -61,7 +62,7 @@ pub(crate) fn explain(error: &serde_saphyr::Error, text: &str) -> (Place, String
     if let Some((number, _)) = (1..).zip(text.lines()).find(|(_, text)| text.starts_with("```")) {
         return ((number, 1), "this line is the fence of a Markdown code block; remove it".into());
     }
-    // Copied from a web page. It looks like a space, and is noticed a line later.
+    // Text copied from a web page may contain a non-ASCII space, which the parser notices only a line later.
     let has_odd_space =
         |line: &str| line.chars().take_while(|c| *c != '#').any(|c| c.is_whitespace() && !c.is_ascii());
     if let Some((number, _)) =
@@ -69,8 +70,8 @@ pub(crate) fn explain(error: &serde_saphyr::Error, text: &str) -> (Place, String
     {
         return ((number, 1), "this line has a no-break or wide space; type its spaces again".into());
     }
-    let said = error.render_with_formatter(&serde_saphyr::UserMessageFormatter);
-    ((line, column), said.replace(&format!(" at line {line}, column {column}"), ""))
+    let message = error.render_with_formatter(&serde_saphyr::UserMessageFormatter);
+    ((line, column), message.replace(&format!(" at line {line}, column {column}"), ""))
 }
 
 fn place(at: Location) -> Place {

@@ -1,4 +1,4 @@
-//! Precedence, origins, errors with their places, interpolation.
+//! Tests loading a configuration: which source wins, where each value came from, the line and column of errors, and `${NAME}` substitution.
 
 #![allow(clippy::unwrap_used, reason = "the lint's exemption for tests misses their builders")]
 
@@ -56,7 +56,7 @@ fn sources(search: Vec<PathBuf>, environment: Environment) -> Sources {
     Sources { config: None, search, flags: Vec::new(), environment }
 }
 
-fn of_text(text: &str, environment: Environment) -> Result<Loaded<Config>, ConfigError> {
+fn load_text(text: &str, environment: Environment) -> Result<Loaded<Config>, ConfigError> {
     let files = Files::new();
     load(sources(vec![files.write("stratavore.yaml", text)], environment))
 }
@@ -104,10 +104,10 @@ fn a_named_file_replaces_the_search_and_must_be_there() {
 }
 
 #[test]
-fn nothing_at_all_is_the_defaults() {
+fn an_empty_or_missing_file_gives_the_defaults() {
     for text in ["", "# only a comment\n", "daemon:\n", "---\n"] {
         let loaded =
-            of_text(text, Environment::default()).unwrap_or_else(|error| panic!("{text:?}: {error}"));
+            load_text(text, Environment::default()).unwrap_or_else(|error| panic!("{text:?}: {error}"));
         assert_eq!(loaded.value, Config::default(), "{text:?}");
     }
     let loaded: Loaded<Config> =
@@ -117,7 +117,7 @@ fn nothing_at_all_is_the_defaults() {
 
 #[track_caller]
 fn refused(text: &str, environment: Environment, line: u64, column: u64) -> String {
-    match of_text(text, environment) {
+    match load_text(text, environment) {
         Err(ConfigError::File { line: l, column: c, message, .. }) => {
             assert_eq!((l, c), (line, column), "{message}");
             message
@@ -127,7 +127,7 @@ fn refused(text: &str, environment: Environment, line: u64, column: u64) -> Stri
 }
 
 #[test]
-fn unknown_keys_are_placed_and_the_known_ones_named() {
+fn an_unknown_key_is_reported_with_its_location_and_the_known_keys() {
     let message = refused("daemon:\n  grpc_port: 1\n  grpc_prot: 2\n", Environment::default(), 3, 3);
     assert!(
         message.contains("grpc_prot") && message.contains("grpc_port") && message.contains("advertise"),
@@ -138,27 +138,27 @@ fn unknown_keys_are_placed_and_the_known_ones_named() {
 }
 
 #[test]
-fn wrong_values_and_broken_text_are_placed() {
+fn wrong_values_and_invalid_yaml_are_reported_with_their_location() {
     refused("daemon:\n  grpc_port: many\n", Environment::default(), 2, 14);
     refused("daemon:\n  grpc_port: 70000\n", Environment::default(), 2, 14);
     refused("daemon:\n  name: a\n  name: b\n", Environment::default(), 3, 3);
-    assert!(matches!(of_text("daemon: [", Environment::default()), Err(ConfigError::File { .. })));
-    assert!(matches!(of_text("just text", Environment::default()), Err(ConfigError::File { .. })));
+    assert!(matches!(load_text("daemon: [", Environment::default()), Err(ConfigError::File { .. })));
+    assert!(matches!(load_text("just text", Environment::default()), Err(ConfigError::File { .. })));
 }
 
 #[test]
 fn sections_of_other_programs_are_passed_over_whatever_is_in_them() {
     let text = "agent:\n  slots: 5\n  secret: \"${NOT_SET:?only for the agent}\"\ndaemon: {grpc_port: 7}\n";
-    assert_eq!(of_text(text, Environment::default()).unwrap().value.daemon.grpc_port, 7);
+    assert_eq!(load_text(text, Environment::default()).unwrap().value.daemon.grpc_port, 7);
     let environment = Environment::of([("STRATAVORE_AGENT__SLOTS", "5")]);
-    assert!(of_text("", environment).is_ok());
+    assert!(load_text("", environment).is_ok());
 }
 
 #[test]
-fn variables_are_put_in_also_inside_quotes() {
+fn variables_are_substituted_inside_quotes_too() {
     let environment = Environment::of([("PORT", "1234"), ("PW", "p$w: {x}"), ("NAME", "12")]);
     let text = "daemon:\n  grpc_port: ${PORT}\n  admin_password: \"${PW}\"\n  name: \"${NAME}\"\n  advertise: ${NOPE:-fallback}\n";
-    let daemon = of_text(text, environment).unwrap().value.daemon;
+    let daemon = load_text(text, environment).unwrap().value.daemon;
     assert_eq!(
         (daemon.grpc_port, daemon.admin_password.as_str(), daemon.name.as_str()),
         (1234, "p$w: {x}", "12")
@@ -181,7 +181,7 @@ fn environment_values_take_the_type_of_the_key() {
         ("STRATAVORE_DAEMON__PEERS", "[a, b]"),
         ("STRATAVORE_LOG__FORMAT", "json"),
     ]);
-    let value = of_text("", environment).unwrap().value;
+    let value = load_text("", environment).unwrap().value;
     assert_eq!((value.daemon.name.as_str(), value.daemon.advertise.as_deref()), ("0123", Some("10")));
     assert_eq!(value.daemon.peers, ["a", "b"]);
     assert_eq!(value.log.format, stratavore_settings::log::LogFormat::Json);
@@ -189,7 +189,7 @@ fn environment_values_take_the_type_of_the_key() {
 
 #[test]
 fn wrong_environment_values_name_the_variable() {
-    let refused = |name: &str, value: &str| match of_text("", Environment::of([(name, value)])) {
+    let refused = |name: &str, value: &str| match load_text("", Environment::of([(name, value)])) {
         Err(ConfigError::Variable { name: found, message }) => {
             assert_eq!(found, name);
             message
@@ -210,7 +210,7 @@ fn wrong_flags_name_the_flag() {
 
 #[test]
 fn show_has_every_value_its_source_and_no_secret() {
-    let loaded = of_text("daemon: {admin_password: hunter2, name: x}\n", Environment::default()).unwrap();
+    let loaded = load_text("daemon: {admin_password: hunter2, name: x}\n", Environment::default()).unwrap();
     let shown = loaded.show(true);
     assert!(!shown.contains("hunter2"), "{shown}");
     assert!(shown.contains("daemon.admin_password = \"...\""), "{shown}");
@@ -227,7 +227,7 @@ fn show_has_every_value_its_source_and_no_secret() {
 fn a_password_is_read_as_it_is_written() {
     let environment = || Environment::of([("word", "x"), ("_", "/bin/sh"), ("PW", "a$b")]);
     let read =
-        |written: &str| of_text(&format!("daemon:\n  admin_password: {written}\n"), environment()).unwrap();
+        |written: &str| load_text(&format!("daemon:\n  admin_password: {written}\n"), environment()).unwrap();
     for same in
         ["pa$word", "$ecret", "pa$$word", "$", "a$_", "007", "0x1F", "1e3", "No", "~/a", "é$ü", "a\\b$\"c"]
     {
@@ -256,8 +256,8 @@ fn no_refusal_repeats_a_password() {
         "daemon: {grpc_port: 'pg://a:hunter2@b'}",
         "daemon: pg://a:hunter2@b",
     ] {
-        let said = of_text(text, Environment::default()).unwrap_err().to_string();
-        assert!(!said.contains("hunter2"), "{text}: {said}");
+        let error_text = load_text(text, Environment::default()).unwrap_err().to_string();
+        assert!(!error_text.contains("hunter2"), "{text}: {error_text}");
     }
 }
 
@@ -266,13 +266,13 @@ fn an_empty_variable_is_not_set() {
     let environment =
         Environment::of([("STRATAVORE_DAEMON__GRPC_PORT", ""), ("STRATAVORE_LOG_LEVEL", ""), ("A", "")]);
     let loaded =
-        of_text("daemon:\n  grpc_port: 7\n  advertise: ${A:-}\n  name: ${A:-}\n", environment).unwrap();
+        load_text("daemon:\n  grpc_port: 7\n  advertise: ${A:-}\n  name: ${A:-}\n", environment).unwrap();
     assert_eq!(loaded.value.daemon, Daemon { grpc_port: 7, ..Daemon::default() });
     assert!(loaded.show(false).contains("admin_password = \"\"\n") && loaded.warnings.is_empty());
 }
 
 #[test]
-fn a_typing_error_behind_a_variable_is_named() {
+fn a_misspelled_key_after_a_variable_is_reported() {
     let message = refused("daemon:\n  name: ${A:-}\n  grpc_prot: 2\n", Environment::default(), 3, 3);
     assert!(message.contains("`grpc_prot`"), "{message}");
 }
@@ -280,10 +280,10 @@ fn a_typing_error_behind_a_variable_is_named() {
 #[test]
 fn a_variable_with_one_underscore_is_named_unless_the_file_uses_it() {
     let environment = || Environment::of([("STRATAVORE_DAEMON_GRPC_PORT", "7")]);
-    let warnings = of_text("", environment()).unwrap().warnings;
+    let warnings = load_text("", environment()).unwrap().warnings;
     assert!(warnings.first().unwrap().contains("STRATAVORE_DAEMON__GRPC_PORT"));
     assert!(
-        of_text("daemon:\n  grpc_port: ${STRATAVORE_DAEMON_GRPC_PORT}", environment())
+        load_text("daemon:\n  grpc_port: ${STRATAVORE_DAEMON_GRPC_PORT}", environment())
             .unwrap()
             .warnings
             .is_empty()

@@ -1,4 +1,4 @@
-//! `.stratavore.yaml` as people save and type it.
+//! Tests reading a project's `.stratavore.yaml` in the encodings and spellings that people use, and with common mistakes.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -15,11 +15,11 @@ fn read(bytes: impl AsRef<[u8]>) -> Result<ProjectFile, String> {
 fn encodings_line_ends_letter_case_and_old_names_give_the_same_limits() {
     let text = "quotas:\n  max_runners: 3\n  max_cpu: 0.8\n  max_memory: 2G\n  max_tokens_per_day: 100k\n";
     let old = "quotas: {max_concurrent_runners: 3, max_cpu_percent: 80, max_memory_mb: '2048', max_tokens_per_day: 100000}";
-    let marked = format!("\u{feff}{}", text.replace('\n', "\r\n"));
-    let wide = |order: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(order).collect::<Vec<_>>();
-    let typed = [text.into(), text.to_uppercase(), text.replace('_', "-"), marked.clone(), old.into()];
+    let with_bom = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+    let utf16 = |order: fn(u16) -> [u8; 2]| with_bom.encode_utf16().flat_map(order).collect::<Vec<_>>();
+    let typed = [text.into(), text.to_uppercase(), text.replace('_', "-"), with_bom.clone(), old.into()];
     for bytes in
-        typed.map(String::into_bytes).into_iter().chain([wide(u16::to_le_bytes), wide(u16::to_be_bytes)])
+        typed.map(String::into_bytes).into_iter().chain([utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)])
     {
         let file = read(&bytes).unwrap();
         assert_eq!(Quota::ALL.map(|quota| file.quota(quota)), [3, 800, 2 << 30, 100_000]);
@@ -34,7 +34,7 @@ fn encodings_line_ends_letter_case_and_old_names_give_the_same_limits() {
 }
 
 #[test]
-fn what_could_be_a_limit_and_cannot_be_read_is_refused_with_its_cause() {
+fn a_file_with_an_unreadable_limit_is_refused_with_the_cause() {
     let bad: [(&[u8], _); 11] = [
         (b"```yaml\n# copied\nquotas: {}\n```", "line 1: this line is the fence"),
         (b"quotas:\n  max_runers: 3", "line 2: quotas has no key \"max_runers\""),

@@ -16,9 +16,14 @@ async fn an_unknown_key_of_the_configuration_is_named_with_its_place() {
     std::fs::write(&config, "agent:\n  kill_grace: 3\n").unwrap();
     let data = farm.data_dir();
     let arguments = ["run", "--data-dir", data.to_str().unwrap(), "--config", config.to_str().unwrap()];
-    let (code, said) = run(&arguments).await;
-    assert_eq!(code, Some(2), "{said}");
-    assert!(said.contains("kill_grace") && said.contains("yaml:2:3") && said.contains("next: "), "{said}");
+    let (code, stderr_text) = run(&arguments).await;
+    assert_eq!(code, Some(2), "{stderr_text}");
+    assert!(
+        stderr_text.contains("kill_grace")
+            && stderr_text.contains("yaml:2:3")
+            && stderr_text.contains("next: "),
+        "{stderr_text}"
+    );
 }
 
 #[tokio::test]
@@ -26,9 +31,9 @@ async fn a_directory_that_belongs_to_no_cluster_says_how_to_join() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().to_str().unwrap();
     for command in ["run", "stop"] {
-        let (code, said) = run(&[command, "--data-dir", data]).await;
-        assert_eq!(code, Some(2), "{said}");
-        assert!(said.contains("stratavore-agent join"), "{said}");
+        let (code, stderr_text) = run(&[command, "--data-dir", data]).await;
+        assert_eq!(code, Some(2), "{stderr_text}");
+        assert!(stderr_text.contains("stratavore-agent join"), "{stderr_text}");
     }
 }
 
@@ -39,24 +44,24 @@ async fn a_directory_that_mixes_two_clusters_is_refused() {
         let place = |farm: &Farm| farm.data_dir().join("pki").join(file);
         std::fs::copy(place(&other), place(&one)).unwrap();
     }
-    let (code, said) = run(&["run", "--data-dir", one.data_dir().to_str().unwrap()]).await;
-    assert_eq!(code, Some(5), "{said}");
-    assert!(said.contains("mixes two identities") && said.contains("next: "), "{said}");
+    let (code, stderr_text) = run(&["run", "--data-dir", one.data_dir().to_str().unwrap()]).await;
+    assert_eq!(code, Some(5), "{stderr_text}");
+    assert!(stderr_text.contains("mixes two identities") && stderr_text.contains("next: "), "{stderr_text}");
 }
 
 #[tokio::test]
-async fn torn_files_of_the_agent_are_named() {
+async fn a_truncated_state_file_is_named_in_the_error() {
     let farm = Farm::joined().await;
     let data = farm.data_dir();
     std::fs::write(data.join("seen.json"), "{").unwrap();
-    let (code, said) = run(&["run", "--data-dir", data.to_str().unwrap()]).await;
-    assert_eq!(code, Some(1), "{said}");
-    assert!(said.contains("seen.json"), "{said}");
+    let (code, stderr_text) = run(&["run", "--data-dir", data.to_str().unwrap()]).await;
+    assert_eq!(code, Some(1), "{stderr_text}");
+    assert!(stderr_text.contains("seen.json"), "{stderr_text}");
     std::fs::remove_file(data.join("seen.json")).unwrap();
     let membership = std::fs::read(data.join("agent.json")).unwrap();
     std::fs::write(data.join("agent.json"), &membership[..membership.len() / 2]).unwrap();
-    let (code, said) = run(&["run", "--data-dir", data.to_str().unwrap()]).await;
-    assert_ne!(code, Some(0), "{said}");
-    assert!(said.contains("agent.json"), "{said}");
+    let (code, stderr_text) = run(&["run", "--data-dir", data.to_str().unwrap()]).await;
+    assert_ne!(code, Some(0), "{stderr_text}");
+    assert!(stderr_text.contains("agent.json"), "{stderr_text}");
     std::fs::write(data.join("agent.json"), &membership).unwrap();
 }

@@ -1,11 +1,12 @@
-//! A data directory on a full disk.
+//! Tests an agent whose data directory is on a full disk. A fake node (the gateway) sends it orders to start and stop runners, each with a
+//! Raft log index.
 
 use stratavore_proto::v1;
 use stratavore_proto::v1::RunnerState::{Running, Starting, Terminated};
 
 use crate::support::{Farm, order, run_order, unique_id, within};
 
-/// A file system of its own, where this user may mount one.
+/// A 16 MiB tmpfs that a test can fill. `mount` returns `None` if this user may not mount one.
 pub(crate) struct SmallDisk {
     dir: tempfile::TempDir,
 }
@@ -32,7 +33,7 @@ impl Drop for SmallDisk {
 }
 
 #[tokio::test]
-async fn a_full_disk_holds_starts_and_loses_nothing() {
+async fn a_full_disk_delays_starts_and_loses_nothing() {
     let Some(disk) = SmallDisk::mount() else {
         eprintln!("skipped: this user cannot mount a tmpfs");
         return;
@@ -41,7 +42,7 @@ async fn a_full_disk_holds_starts_and_loses_nothing() {
     let (early, late) = (unique_id(), unique_id());
     let run_early = run_order(&early, 10, "read never");
     let (agent, mut control) = farm.agent_with(10, vec![run_early.clone()]).await;
-    control.state_of(&early, Running).await;
+    control.wait_for_state(&early, Running).await;
 
     let filler = disk.dir.path().join("filler");
     fill(&filler);
@@ -52,23 +53,23 @@ async fn a_full_disk_holds_starts_and_loses_nothing() {
     })
     .await;
     let run_late = run_order(&late, 11, "exec sleep 1000");
-    control.desire(11, vec![run_late.clone()]).await;
-    let held = control.state_of(&late, Starting).await;
+    control.send_desired(11, vec![run_late.clone()]).await;
+    let held = control.wait_for_state(&late, Starting).await;
     assert!(held.reason.starts_with("disk_full"), "{held:?}");
 
-    // An end is still recorded, and survives a crash of the agent.
-    control.desire(12, vec![order(&early, 10, v1::Want::Stop, None)]).await;
-    let ended = control.state_of(&early, Terminated).await;
+    // The end of a runner is still recorded, and survives a crash of the agent.
+    control.send_desired(12, vec![order(&early, 10, v1::Want::Stop, None)]).await;
+    let ended = control.wait_for_state(&early, Terminated).await;
     agent.kill().await;
     let _agent = farm.agent();
     let mut control = farm.gateway.accept().await;
-    let told = control.hello.runners.iter().find(|report| report.runner == early).unwrap();
-    assert_eq!((told.state(), told.rev), (Terminated, ended.rev));
+    let reported = control.hello.runners.iter().find(|report| report.runner == early).unwrap();
+    assert_eq!((reported.state(), reported.rev), (Terminated, ended.rev));
     assert!(control.hello.seen.unwrap().index < 11, "an order without directory is not durably seen");
     control.welcome(12, vec![run_late]).await;
 
     std::fs::remove_file(&filler).unwrap();
-    control.state_of(&late, Running).await;
+    control.wait_for_state(&late, Running).await;
 }
 
 /// Writes until the disk is full.

@@ -1,4 +1,4 @@
-//! `stratavore-agent join` against a join port over real TLS.
+//! Tests `stratavore-agent join` against a fake join service over real TLS.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -54,9 +54,12 @@ async fn refusals_of_the_token_are_told_with_their_reason_and_the_next_step() {
         let server = server(&authority, vec![Answer::Refused(reason)]).await;
         let dir = tempfile::tempdir().unwrap();
         let refused = join_with(dir.path(), &server.address(), &authority.token().reveal(), &[]).await;
-        let said = text(&refused.stderr);
-        assert_eq!(refused.status.code(), Some(4), "{said}");
-        assert!(said.contains(reason) && said.contains("next: ask for a new token"), "{said}");
+        let stderr_text = text(&refused.stderr);
+        assert_eq!(refused.status.code(), Some(4), "{stderr_text}");
+        assert!(
+            stderr_text.contains(reason) && stderr_text.contains("next: ask for a new token"),
+            "{stderr_text}"
+        );
         assert_eq!(server.requests().len(), 1, "a refusal is final");
         assert!(!dir.path().join("agent.json").exists());
     }
@@ -68,14 +71,14 @@ async fn another_cluster_never_sees_the_secret() {
     let server = server(&theirs, vec![]).await;
     let dir = tempfile::tempdir().unwrap();
     let refused = join_with(dir.path(), &server.address(), &ours.token().reveal(), &[]).await;
-    let said = text(&refused.stderr);
-    assert_eq!(refused.status.code(), Some(4), "{said}");
-    assert!(said.contains("the secret was not sent"), "{said}");
+    let stderr_text = text(&refused.stderr);
+    assert_eq!(refused.status.code(), Some(4), "{stderr_text}");
+    assert!(stderr_text.contains("the secret was not sent"), "{stderr_text}");
     assert!(server.requests().is_empty());
 }
 
 #[tokio::test]
-async fn what_is_no_token_and_who_does_not_answer() {
+async fn a_malformed_token_and_an_unreachable_server_have_their_own_exit_codes() {
     let authority = Authority::new();
     let dir = tempfile::tempdir().unwrap();
     // A socket that is bound but does not listen refuses connections.

@@ -1,36 +1,42 @@
-//! P3, P5, P9, P11, P13 with the real agent: which runners die without contact, by when, and which keep running.
+//! Tests which runners the real agent ends when it loses contact with the cluster, and by when. The agent renews a lease, and each answer
+//! (a grant) extends the deadline that a `stop` runner's supervising process (its shim) enforces. A `keep` runner has no deadline. The only
+//! host of a cluster gets "unbounded" grants without a deadline, and a "bounding" grant brings deadlines back. The cluster "fences" a
+//! silent host by declaring its `stop` runners, the "covered" ones, dead. Prefixes such as `p11_` name rules in docs/protocol.md.
 
 use std::time::Duration;
 
 use stratavore_proto::v1;
 use stratavore_proto::v1::RunnerState::{Running, Terminated};
-use stratavore_proto::v1::node_message::Message as Down;
+use stratavore_proto::v1::node_message::Message as NodeMessageKind;
 use tokio::time::Instant;
 
 use crate::support::{Control, Farm, alive, epoch, run_order, unique_id, until, within};
 
-/// Long compared with a grace of 3 s and delays on a busy machine, short compared with the test timeout.
+/// The lease: long compared with the 3 s that stopping a runner may take and with delays on a busy machine, but shorter than the test
+/// timeout.
 const LEASE: Duration = Duration::from_secs(9);
 
 fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap()
 }
 
-fn leased(runner: &str, index: u64, keep: bool) -> v1::DesiredRunner {
+fn order_with_lease(runner: &str, index: u64, keep: bool) -> v1::DesiredRunner {
     let mut order = run_order(runner, index, "exec sleep 1000");
     let start = order.start.as_mut().unwrap();
     (start.keep, start.hold_ms, start.host_epoch) = (keep, millis(LEASE), Some(epoch(1)));
     order
 }
 
-/// A `stop` and a `keep` runner, both running and acknowledged, under bounded grants.
-async fn two(farm: &Farm) -> (crate::support::Agent, Control, v1::Observation, v1::Observation) {
+/// Starts a `stop` and a `keep` runner under grants with deadlines, and acknowledges that both run.
+async fn start_stop_and_keep_runners(
+    farm: &Farm,
+) -> (crate::support::Agent, Control, v1::Observation, v1::Observation) {
     let (stop, keep) = (unique_id(), unique_id());
     let agent = farm.agent();
     let mut control = farm.gateway.accept().await;
     control.grants = v1::Grant::default();
     control.lease_ms = millis(LEASE);
-    control.welcome(11, vec![leased(&stop, 10, false), leased(&keep, 11, true)]).await;
+    control.welcome(11, vec![order_with_lease(&stop, 10, false), order_with_lease(&keep, 11, true)]).await;
     let (mut stop_runs, mut keep_runs) = (None, None);
     while stop_runs.is_none() || keep_runs.is_none() {
         for report in within("both run", control.next_reports()).await {
@@ -41,10 +47,11 @@ async fn two(farm: &Farm) -> (crate::support::Agent, Control, v1::Observation, v
             }
         }
     }
-    control.grants_more(3).await;
+    control.grant_renewals(3).await;
     (agent, control, stop_runs.unwrap(), keep_runs.unwrap())
 }
 
+/// Asserts that `stop` dies within one lease of `since`, and that `keep` is still alive after that.
 async fn stop_dies_and_keep_lives(since: Instant, stop: &v1::Observation, keep: &v1::Observation) {
     until("the stop runner is dead", || !alive(stop.pid)).await;
     let after = since.elapsed();
@@ -57,7 +64,7 @@ async fn stop_dies_and_keep_lives(since: Instant, stop: &v1::Observation, keep: 
 #[tokio::test]
 async fn p11_with_the_agent_killed_stop_dies_by_the_deadline_and_keep_lives() {
     let farm = Farm::joined().await;
-    let (agent, _control, stop, keep) = two(&farm).await;
+    let (agent, _control, stop, keep) = start_stop_and_keep_runners(&farm).await;
     let since = Instant::now();
     agent.kill().await;
     stop_dies_and_keep_lives(since, &stop, &keep).await;
@@ -74,19 +81,19 @@ async fn p11_with_the_agent_killed_stop_dies_by_the_deadline_and_keep_lives() {
 #[tokio::test]
 async fn p5_without_grants_stop_dies_by_the_deadline_and_keep_lives() {
     let farm = Farm::joined().await;
-    let (_agent, control, stop, keep) = two(&farm).await;
+    let (_agent, control, stop, keep) = start_stop_and_keep_runners(&farm).await;
     let since = Instant::now();
     control.connection.close(0u32.into(), b"cut off");
     stop_dies_and_keep_lives(since, &stop, &keep).await;
 }
 
 #[tokio::test]
-async fn p3_a_fence_kills_what_it_covers_and_the_rest_carries_over() {
+async fn p3_a_fence_kills_the_covered_runners_and_no_others() {
     let farm = Farm::joined().await;
-    let (_agent, mut control, stop, keep) = two(&farm).await;
+    let (_agent, mut control, stop, keep) = start_stop_and_keep_runners(&farm).await;
     let covered = vec![v1::RunnerEpoch { runner: stop.runner.clone(), epoch: stop.epoch }];
     let refused = v1::Refused { code: "fenced".into(), message: "the host epoch has ended".into(), covered };
-    control.send(Down::Refused(refused)).await;
+    control.send(NodeMessageKind::Refused(refused)).await;
     let shown = within("the list shows it dead", async {
         loop {
             let mut again = farm.gateway.accept().await;
@@ -96,10 +103,10 @@ async fn p3_a_fence_kills_what_it_covers_and_the_rest_carries_over() {
             if again.hello.runners.iter().any(dead) {
                 break again;
             }
-            // The cluster's answer to a list in which a covered runner is still running.
+            // A real node refuses like this while the agent still reports a covered runner as running.
             let covered = vec![v1::RunnerEpoch { runner: stop.runner.clone(), epoch: stop.epoch }];
             let refused = v1::Refused { code: "covered_alive".into(), covered, ..Default::default() };
-            again.send(Down::Refused(refused)).await;
+            again.send(NodeMessageKind::Refused(refused)).await;
         }
     })
     .await;
@@ -111,20 +118,20 @@ async fn p3_a_fence_kills_what_it_covers_and_the_rest_carries_over() {
 #[tokio::test]
 async fn p13_a_host_that_was_alone_says_when_its_shims_hold_a_deadline() {
     let farm = Farm::joined().await;
-    let (_agent, mut control, stop, keep) = two(&farm).await;
+    let (_agent, mut control, stop, keep) = start_stop_and_keep_runners(&farm).await;
     control.grants = v1::Grant { unbounded: true, ..Default::default() };
-    control.grants_more(3).await;
+    control.grant_renewals(3).await;
     assert_eq!(control.renewals.last().unwrap().bounded_phase, 0);
     control.grants = v1::Grant { bounding: true, phase: 7, ..Default::default() };
     within("every shim is bounded", async {
         while control.renewals.last().unwrap().bounded_phase != 7 {
-            control.grants_more(1).await;
+            control.grant_renewals(1).await;
         }
     })
     .await;
-    // Grants continue: the bounded runner outlives any single deadline, and ends when the gateway stops answering.
+    // Ordinary grants follow. The `stop` runner ends only when the node stops answering.
     control.grants = v1::Grant::default();
-    control.grants_more(3).await;
+    control.grant_renewals(3).await;
     let since = Instant::now();
     control.connection.close(0u32.into(), b"cut off");
     stop_dies_and_keep_lives(since, &stop, &keep).await;

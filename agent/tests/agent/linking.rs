@@ -1,10 +1,12 @@
-//! Tests of the link: which nodes the agent follows, which it refuses, and what survives both.
+//! Tests the agent's connection (link) to a node, here a fake one called the gateway: which nodes the agent accepts, when it reconnects,
+//! and whether its runners survive. A host epoch lasts until the cluster "fences" the host, that is, gives it up as silent. An incarnation
+//! is a number that each restore of the cluster from a backup raises. The prefix `p1_` names a rule in docs/protocol.md.
 
 use stratavore_certs::tls::KeyStatus;
 use stratavore_certs::{Identity, PublicKey, Validity};
 use stratavore_proto::v1;
 use stratavore_proto::v1::RunnerState::Running;
-use stratavore_proto::v1::node_message::Message as Down;
+use stratavore_proto::v1::node_message::Message as NodeMessageKind;
 
 use crate::support::{Authority, CLUSTER, Farm, Gateway, alive, now_s, run_order, unique_id, until, within};
 
@@ -13,21 +15,21 @@ async fn a_removed_host_stops_everything_and_says_so() {
     let farm = Farm::joined().await;
     let runner = unique_id();
     let (mut agent, mut control) = farm.agent_with(10, vec![run_order(&runner, 10, "exec sleep 1000")]).await;
-    let running = control.state_of(&runner, Running).await;
-    control.send(Down::Removed(v1::Removed { reason: "hosts remove".into() })).await;
+    let running = control.wait_for_state(&runner, Running).await;
+    control.send(NodeMessageKind::Removed(v1::Removed { reason: "hosts remove".into() })).await;
     assert_eq!(agent.ended().await.code(), Some(20));
     assert!(!alive(running.pid));
-    agent.says("no longer belongs to the cluster").await;
+    agent.wait_for_log("no longer belongs to the cluster").await;
 }
 
 #[tokio::test]
-async fn a_key_that_the_nodes_revoke_ends_it_too() {
+async fn a_revoked_key_stops_the_agent_and_its_runners() {
     let farm = Farm::joined().await;
     let runner = unique_id();
     let (mut agent, mut control) = farm.agent_with(10, vec![run_order(&runner, 10, "exec sleep 1000")]).await;
-    let running = control.state_of(&runner, Running).await;
-    farm.gateway.judge(KeyStatus::Revoked);
-    farm.gateway.serve_nobody();
+    let running = control.wait_for_state(&runner, Running).await;
+    farm.gateway.set_key_status(KeyStatus::Revoked);
+    farm.gateway.accept_handshakes_only();
     control.connection.close(1u32.into(), b"removed");
     assert_eq!(agent.ended().await.code(), Some(20));
     assert!(!alive(running.pid));
@@ -38,11 +40,11 @@ async fn a_foreign_cluster_and_an_unknown_key_stop_nothing() {
     let farm = Farm::joined().await;
     let runner = unique_id();
     let (mut agent, mut control) = farm.agent_with(10, vec![run_order(&runner, 10, "exec sleep 1000")]).await;
-    let running = control.state_of(&runner, Running).await;
-    farm.gateway.judge(KeyStatus::Unknown);
-    farm.gateway.serve_nobody();
+    let running = control.wait_for_state(&runner, Running).await;
+    farm.gateway.set_key_status(KeyStatus::Unknown);
+    farm.gateway.accept_handshakes_only();
     control.connection.close(0u32.into(), b"restarting");
-    agent.says("does not know our key").await;
+    agent.wait_for_log("does not know our key").await;
     assert!(agent.is_running() && alive(running.pid));
 }
 
@@ -51,29 +53,29 @@ async fn a_node_of_another_ca_is_not_spoken_to() {
     let farm = Farm::joined().await;
     let foreign = Authority::new();
     let other = Gateway::start(&foreign.node);
-    other.serve_nobody();
+    other.accept_handshakes_only();
     let membership = farm.data_dir().join("agent.json");
     let text = std::fs::read_to_string(&membership).unwrap();
     let moved = text.replace(&farm.gateway.address().to_string(), &other.address().to_string());
     assert_ne!(text, moved);
     std::fs::write(&membership, moved).unwrap();
     let mut agent = farm.agent();
-    agent.says("no link").await;
+    agent.wait_for_log("no link").await;
     assert!(agent.is_running());
     assert!(!agent.log().contains("welcomed"));
 }
 
 #[tokio::test]
-async fn what_is_no_frame_closes_the_connection_and_nothing_else() {
+async fn a_malformed_frame_closes_only_the_connection() {
     let farm = Farm::joined().await;
     let runner = unique_id();
     let run = run_order(&runner, 10, "exec sleep 1000");
     let (mut agent, mut control) = farm.agent_with(10, vec![run.clone()]).await;
-    let running = control.state_of(&runner, Running).await;
+    let running = control.wait_for_state(&runner, Running).await;
     // A length of 2 MiB.
     control.send_raw(&[0x80, 0x80, 0x80, 0x01]).await;
     within("the agent closes", control.connection.closed()).await;
-    agent.says("exceeds the bound").await;
+    agent.wait_for_log("exceeds the bound").await;
 
     let mut control = farm.gateway.accept().await;
     control.welcome(10, vec![run.clone()]).await;
@@ -81,7 +83,7 @@ async fn what_is_no_frame_closes_the_connection_and_nothing_else() {
     control.send_raw(&[0x20, 0x0a]).await;
     control.finish();
     within("the agent closes", control.connection.closed()).await;
-    agent.says("inside a frame").await;
+    agent.wait_for_log("inside a frame").await;
 
     let mut control = farm.gateway.accept().await;
     control.welcome(10, vec![run]).await;
@@ -93,7 +95,7 @@ async fn what_is_no_frame_closes_the_connection_and_nothing_else() {
 async fn a_silent_node_is_dialled_again_and_kept_until_the_new_link_answers() {
     let farm = Farm::joined().await;
     let (_agent, old) = farm.agent_with(10, vec![]).await;
-    // Nobody grants a renewal here.
+    // The old connection answers none of the agent's lease renewals.
     let mut new = farm.gateway.accept().await;
     assert!(new.hello.connection > old.hello.connection);
     assert!(old.connection.close_reason().is_none());
@@ -110,7 +112,7 @@ async fn a_fenced_host_epoch_is_given_up() {
         message: "the host epoch has ended".into(),
         ..Default::default()
     };
-    control.send(Down::Refused(refused)).await;
+    control.send(NodeMessageKind::Refused(refused)).await;
     let again = farm.gateway.accept().await;
     assert_eq!(again.hello.host_epoch, None);
 }
@@ -132,7 +134,7 @@ async fn a_certificate_at_two_thirds_of_its_life_is_renewed_with_the_same_key() 
     let certificate = authority.ca.issue(&key, &identity, &[], validity).unwrap();
     let response =
         v1::CertificateResponse { certificate_der: certificate.to_vec().into(), ..Default::default() };
-    control.send(Down::Certificate(response)).await;
+    control.send(NodeMessageKind::Certificate(response)).await;
     until("it is stored", || std::fs::read_to_string(&stored).is_ok_and(|now| now != before)).await;
     agent.kill().await;
     let _agent = farm.agent();
@@ -147,7 +149,7 @@ async fn p1_an_older_incarnation_is_not_followed() {
     let newer = v1::Epoch { incarnation: 2, index: 5 };
     let desired = v1::Desired { index: Some(newer), full: true, ..Default::default() };
     let welcome = v1::Welcome { protocol: 1, incarnation: 2, desired: Some(desired), ..Default::default() };
-    control.send(Down::Welcome(welcome)).await;
+    control.send(NodeMessageKind::Welcome(welcome)).await;
     until("it is seen", || {
         std::fs::read_to_string(farm.data_dir().join("seen.json"))
             .is_ok_and(|text| text.contains("\"incarnation\":2"))
@@ -156,5 +158,5 @@ async fn p1_an_older_incarnation_is_not_followed() {
     control.connection.close(0u32.into(), b"");
     let mut control = farm.gateway.accept().await;
     control.welcome(99, vec![]).await;
-    agent.says("an older state of the cluster is not followed").await;
+    agent.wait_for_log("an older state of the cluster is not followed").await;
 }

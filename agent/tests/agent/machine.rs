@@ -1,4 +1,5 @@
-//! What happens to the machine around an agent: restored and moved directories, other logins, read-only and full disks.
+//! Tests the agent when its machine changes around it: a data directory restored from a backup, a command from another login, a shutdown,
+//! and read-only or full disks. Each runner is supervised by its own process, the shim, which outlives the agent.
 
 use std::process::Command;
 
@@ -10,18 +11,18 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt};
 use crate::full_disk::SmallDisk;
 use crate::support::{Farm, alive, order, program, run_order, stop, unique_id, until, within};
 
-/// `sleep`, and the file in which it records that it was started.
-fn counted(farm: &Farm) -> (std::path::PathBuf, String) {
+/// Returns a file, and a script that appends a line to it and then sleeps.
+fn start_counting_script(farm: &Farm) -> (std::path::PathBuf, String) {
     let count = farm.dir.path().join(unique_id());
     let script = format!("echo started >> {}; exec sleep 1000", count.display());
     (count, script)
 }
 
-fn starts(count: &std::path::Path) -> usize {
+fn start_count(count: &std::path::Path) -> usize {
     std::fs::read_to_string(count).unwrap_or_default().lines().count()
 }
 
-/// A command that includes what the cluster has seen.
+/// Marks the order as one for a runner that the cluster has already seen running.
 fn ran(order: v1::DesiredRunner) -> v1::DesiredRunner {
     v1::DesiredRunner { ran: true, ..order }
 }
@@ -36,7 +37,8 @@ async fn p02_a_restored_data_directory_starts_nothing_a_second_time() {
     let backup = farm.dir.path().join("backup");
     copy(&farm.data_dir(), &backup);
     let (live, dead) = (unique_id(), unique_id());
-    let ((count, script), (other, other_script)) = (counted(&farm), counted(&farm));
+    let ((count, script), (other, other_script)) =
+        (start_counting_script(&farm), start_counting_script(&farm));
     let orders = vec![run_order(&live, 10, &script), run_order(&dead, 11, &other_script)];
     let (agent, mut control) = farm.agent_with(11, orders.clone()).await;
     let (mut first, mut second) = (None, None);
@@ -48,10 +50,10 @@ async fn p02_a_restored_data_directory_starts_nothing_a_second_time() {
             }
         }
     }
-    until("both commands run", || starts(&count) + starts(&other) == 2).await;
+    until("both commands run", || start_count(&count) + start_count(&other) == 2).await;
     agent.kill().await;
     let (running, gone) = (first.unwrap(), second.unwrap());
-    // One runner dies with its shim, unobserved.
+    // Kill one runner's shim while no agent runs, so that nothing records the runner's end.
     let shim = std::fs::read_to_string(farm.runner_dir(&dead, 11).join("shim.json")).unwrap();
     let shim: serde_json::Value = serde_json::from_str(&shim).unwrap();
     let shim = i32::try_from(shim["pid"].as_i64().unwrap()).unwrap();
@@ -69,10 +71,10 @@ async fn p02_a_restored_data_directory_starts_nothing_a_second_time() {
     let lost = again.observe("the other one's end", |report| report.runner == dead).await;
     assert_eq!((lost.state(), lost.reason.as_str()), (v1::RunnerState::Failed, "shim_lost"));
     assert!(lost.rev > gone.rev, "newer than what the cluster knows");
-    again.desire(13, vec![order(&live, 10, v1::Want::Stop, None)]).await;
-    again.state_of(&live, Terminated).await;
+    again.send_desired(13, vec![order(&live, 10, v1::Want::Stop, None)]).await;
+    again.wait_for_state(&live, Terminated).await;
     assert!(!alive(running.pid), "the order reaches the first and only one");
-    assert_eq!((starts(&count), starts(&other)), (1, 1));
+    assert_eq!((start_count(&count), start_count(&other)), (1, 1));
 }
 
 #[tokio::test]
@@ -92,7 +94,7 @@ async fn a_stop_from_another_login_finds_the_agent() {
 #[tokio::test]
 async fn a_stop_reaches_an_agent_that_is_just_starting() {
     let farm = Farm::joined().await;
-    // What an agent has first, and what it can be told by only a moment later.
+    // Act as a starting agent, which takes the lock first and opens its control socket a moment later.
     let lock = std::fs::File::create(farm.data_dir().join("LOCK")).unwrap();
     rustix::fs::flock(&lock, rustix::fs::FlockOperation::LockExclusive).unwrap();
     let data_dir = farm.data_dir();
@@ -100,12 +102,12 @@ async fn a_stop_reaches_an_agent_that_is_just_starting() {
     tokio::time::sleep(std::time::Duration::from_millis(300)).await;
     let listener = tokio::net::UnixListener::bind(farm.data_dir().join("agent.sock")).unwrap();
     let (stream, _) = within("it is told", listener.accept()).await.unwrap();
-    let mut told = tokio::io::BufReader::new(stream);
+    let mut connection = tokio::io::BufReader::new(stream);
     let mut order = String::new();
-    told.read_line(&mut order).await.unwrap();
+    connection.read_line(&mut order).await.unwrap();
     assert_eq!(order, "\"leave\"\n");
-    told.write_all(b"taken\n").await.unwrap();
-    drop((lock, told));
+    connection.write_all(b"taken\n").await.unwrap();
+    drop((lock, connection));
     let stopped = stopping.await.unwrap();
     assert!(stopped.status.success(), "{}", String::from_utf8_lossy(&stopped.stderr));
 }
@@ -115,9 +117,9 @@ async fn on_a_read_only_file_system_sessions_can_be_stopped() {
     let farm = Farm::joined().await;
     let runner = unique_id();
     let (agent, mut control) = farm.agent_with(10, vec![run_order(&runner, 10, "exec sleep 1000")]).await;
-    let running = control.state_of(&runner, Running).await;
+    let running = control.wait_for_state(&runner, Running).await;
     agent.kill().await;
-    // Only for this command: a writer prevents remounting the whole file system read-only.
+    // Make the directory read-only in a private mount namespace, since open files prevent remounting the whole file system.
     let script = "mount --bind \"$1\" \"$1\" && mount -o remount,ro,bind \"$1\" || exit 77; exec \"$2\" stop --runners --data-dir \"$1\"";
     let mut stop = Command::new("unshare");
     stop.args(["--mount", "sh", "-c", script, "sh"]).arg(farm.data_dir());
@@ -137,10 +139,10 @@ async fn a_shutdown_tells_the_cluster_before_the_agent_ends() {
     let farm = Farm::joined().await;
     let runner = unique_id();
     let (mut agent, mut control) = farm.agent_with(10, vec![run_order(&runner, 10, "exec sleep 1000")]).await;
-    control.state_of(&runner, Running).await;
+    control.wait_for_state(&runner, Running).await;
     let data_dir = farm.data_dir();
     let stopping = tokio::spawn(async move { stop(&data_dir, &["--runners", "--shutdown"]).await });
-    let ended = control.state_of(&runner, Terminated).await;
+    let ended = control.wait_for_state(&runner, Terminated).await;
     assert_eq!(ended.reason, "host_shutdown");
     assert!(agent.is_running(), "it waits for the answer");
     control.acknowledge(&ended).await;
@@ -149,7 +151,7 @@ async fn a_shutdown_tells_the_cluster_before_the_agent_ends() {
 }
 
 #[tokio::test]
-async fn old_output_makes_room_for_new_work() {
+async fn old_output_is_deleted_when_the_disk_is_nearly_full() {
     let Some(disk) = SmallDisk::mount() else {
         eprintln!("skipped: this user cannot mount a tmpfs");
         return;
@@ -160,13 +162,13 @@ async fn old_output_makes_room_for_new_work() {
     let mut ended = Vec::new();
     for index in [11, 12] {
         let runner = unique_id();
-        control.desire(index, vec![run_order(&runner, index, flood)]).await;
-        let end = control.state_of(&runner, Terminated).await;
+        control.send_desired(index, vec![run_order(&runner, index, flood)]).await;
+        let end = control.wait_for_state(&runner, Terminated).await;
         control.acknowledge(&end).await;
         ended.push(farm.runner_dir(&runner, index));
     }
     control.serve_until("the oldest output goes", until("it is gone", || !ended[0].exists())).await;
     let runner = unique_id();
-    control.desire(13, vec![run_order(&runner, 13, "exec sleep 1000")]).await;
-    control.state_of(&runner, Running).await;
+    control.send_desired(13, vec![run_order(&runner, 13, "exec sleep 1000")]).await;
+    control.wait_for_state(&runner, Running).await;
 }

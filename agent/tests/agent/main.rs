@@ -1,4 +1,4 @@
-//! The real `stratavore-agent`, its shims and its runners, against a gateway and a join port in this process.
+//! Tests the real `stratavore-agent` program and its runners against a fake node that runs in this process.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has to fail")]
 
 mod bad_input;

@@ -1,39 +1,41 @@
-//! Tests of the real agent, its shims and runners, against a gateway that sends the desired state.
+//! Tests how the real agent starts, stops and reports runners. A fake node (the gateway) sends it orders, each with a Raft log index, and
+//! acknowledges its reports. Each runner is supervised by its own process, the shim, which outlives the agent. A viewer is a client that is
+//! attached to a runner's output.
 
 use rustix::process::Signal;
 use stratavore_proto::frame::FrameReader;
 use stratavore_proto::v1;
 use stratavore_proto::v1::RunnerState::{Running, Starting, Terminated};
-use stratavore_proto::v1::attach_response::Message as Shown;
+use stratavore_proto::v1::attach_response::Message as AttachMessage;
 use stratavore_proto::v1::host_stream_reply::Reply;
 use stratavore_proto::v1::stream_header::Request;
 
 use crate::support::{
-    Agent, Control, Farm, alive, epoch, order, run_order, shims_of, stop, unique_id, until, within,
+    Agent, Control, Farm, alive, epoch, order, run_order, shim_process_count, stop, unique_id, until, within,
 };
 
 /// A script that records that it ran, then waits to be stopped.
-fn counted(farm: &Farm) -> (std::path::PathBuf, String) {
+fn start_counting_script(farm: &Farm) -> (std::path::PathBuf, String) {
     let count = farm.dir.path().join(unique_id());
     let script = format!("echo started >> {}; exec sleep 1000", count.display());
     (count, script)
 }
 
-fn starts(count: &std::path::Path) -> usize {
+fn start_count(count: &std::path::Path) -> usize {
     std::fs::read_to_string(count).unwrap_or_default().lines().count()
 }
 
 #[tokio::test]
 async fn a_runner_outlives_its_agent_and_is_started_once() {
     let farm = Farm::joined().await;
-    let (count, script) = counted(&farm);
+    let (count, script) = start_counting_script(&farm);
     let runner = unique_id();
     let run = run_order(&runner, 10, &script);
     let (agent, mut control) = farm.agent_with(10, vec![run.clone()]).await;
     assert_eq!(control.hello.host_id, farm.host_id);
     assert!(control.hello.runners.is_empty());
-    let running = control.state_of(&runner, Running).await;
-    until("the command runs", || starts(&count) == 1).await;
+    let running = control.wait_for_state(&runner, Running).await;
+    until("the command runs", || start_count(&count) == 1).await;
 
     agent.kill().await;
     assert!(alive(running.pid));
@@ -44,15 +46,15 @@ async fn a_runner_outlives_its_agent_and_is_started_once() {
     assert_eq!(again.hello.runners.len(), 1, "the full list names it");
     assert_eq!((again.hello.runners[0].pid, again.hello.runners[0].state()), (running.pid, Running));
     again.welcome(10, vec![run.clone()]).await;
-    again.desire(11, vec![run]).await;
+    again.send_desired(11, vec![run]).await;
 
-    again.desire(12, vec![order(&runner, 10, v1::Want::Stop, None)]).await;
-    let ended = again.state_of(&runner, Terminated).await;
+    again.send_desired(12, vec![order(&runner, 10, v1::Want::Stop, None)]).await;
+    let ended = again.wait_for_state(&runner, Terminated).await;
     assert_eq!(ended.reason, "stopped");
-    assert_eq!(starts(&count), 1);
+    assert_eq!(start_count(&count), 1);
     assert!(!alive(running.pid));
 
-    // Not acknowledged: reported again after the next crash, and not after that.
+    // The end has not been acknowledged, so the agent reports it again after a crash. Once it is acknowledged, the agent no longer does.
     agent.kill().await;
     let agent = farm.agent();
     let mut third = farm.gateway.accept().await;
@@ -78,12 +80,12 @@ async fn read_output(
         let reply = within("more output", reader.next::<v1::HostStreamReply>()).await.unwrap().unwrap();
         let Some(Reply::Attach(response)) = reply.reply else { panic!("{reply:?}") };
         match response.message {
-            Some(Shown::Output(output)) => {
+            Some(AttachMessage::Output(output)) => {
                 assert_eq!(output.offset, offset, "no gap, no repeat");
                 offset += output.data.len() as u64;
                 bytes.extend_from_slice(&output.data);
             }
-            Some(Shown::Exit(told)) => exit = Some(told),
+            Some(AttachMessage::Exit(attach_exit)) => exit = Some(attach_exit),
             _ => {}
         }
     }
@@ -106,7 +108,7 @@ async fn a_kill_under_output_loses_and_doubles_no_byte() {
     let runner = unique_id();
     let run = run_order(&runner, 10, "i=0; while [ $i -lt 4000 ]; do i=$((i+1)); echo line $i; done; exit 3");
     let (agent, mut control) = farm.agent_with(10, vec![run.clone()]).await;
-    control.state_of(&runner, Running).await;
+    control.wait_for_state(&runner, Running).await;
     let (_viewer, mut reader) = control.stream(attach(&runner, 0)).await;
     let (mut bytes, offset) = read_output(&mut reader, 0, |bytes, _| bytes.len() > 1000).await;
 
@@ -123,7 +125,7 @@ async fn a_kill_under_output_loses_and_doubles_no_byte() {
     let listed = again.hello.runners.iter().find(|report| report.state() == Terminated).cloned();
     let ended = match listed {
         Some(ended) => ended,
-        None => again.state_of(&runner, Terminated).await,
+        None => again.wait_for_state(&runner, Terminated).await,
     };
     assert_eq!(ended.exit.unwrap().code, Some(3));
 }
@@ -135,7 +137,7 @@ async fn logs_screen_and_input_are_served_and_refused_with_a_code() {
     let mut run = run_order(&runner, 10, "read line; echo got $line; exec sleep 1000");
     run.start.as_mut().unwrap().tty = true;
     let (_agent, mut control) = farm.agent_with(10, vec![run]).await;
-    control.state_of(&runner, Running).await;
+    control.wait_for_state(&runner, Running).await;
 
     let epoch_10 = Some(epoch(10));
     let input = v1::InputStream {
@@ -180,7 +182,7 @@ async fn ask(control: &Control, request: Request) -> Reply {
 }
 
 #[tokio::test]
-async fn a_stop_before_the_start_and_a_missing_program_are_ends_too() {
+async fn a_stop_before_the_start_and_a_missing_program_are_reported_as_ends() {
     let farm = Farm::joined().await;
     let (stopped, missing) = (unique_id(), unique_id());
     let start = v1::RunnerStart {
@@ -210,35 +212,35 @@ async fn a_stop_before_the_start_and_a_missing_program_are_ends_too() {
 }
 
 #[tokio::test]
-async fn what_has_ended_and_been_acknowledged_is_still_shown() {
+async fn output_of_an_ended_and_acknowledged_runner_can_still_be_read() {
     let farm = Farm::joined().await;
     let runner = unique_id();
     let (_agent, mut control) = farm.agent_with(10, vec![run_order(&runner, 10, "echo short; exit 7")]).await;
-    let ended = control.state_of(&runner, Terminated).await;
+    let ended = control.wait_for_state(&runner, Terminated).await;
     control.acknowledge(&ended).await;
     let marker = farm.runner_dir(&runner, 10).join("acknowledged");
     until("the end is marked", || marker.exists()).await;
-    until("its shim is gone", || shims_of(&runner) == 0).await;
+    until("its shim is gone", || shim_process_count(&runner) == 0).await;
     let (_viewer, mut reader) = control.stream(attach(&runner, 2)).await;
-    let mut told = None;
+    let mut attach_exit = None;
     let (bytes, _) = read_output(&mut reader, 2, |_, exit| {
-        told = exit.cloned();
+        attach_exit = exit.cloned();
         exit.is_some()
     })
     .await;
     assert_eq!(bytes, b"ort\n");
-    assert_eq!(told.unwrap().exit.unwrap().code, Some(7));
+    assert_eq!(attach_exit.unwrap().exit.unwrap().code, Some(7));
 }
 
 #[tokio::test]
 async fn a_viewer_that_is_behind_when_its_runner_ends_sees_the_rest() {
     let farm = Farm::joined().await;
     let runner = unique_id();
-    // Far more than every buffer on the way holds.
+    // The output is far larger than all buffers between the runner and the viewer.
     let script =
         "read go; i=0; while [ $i -lt 8 ]; do i=$((i+1)); head -c 1000000 /dev/zero | tr '\\0' x; done";
     let (_agent, mut control) = farm.agent_with(10, vec![run_order(&runner, 10, script)]).await;
-    control.state_of(&runner, Running).await;
+    control.wait_for_state(&runner, Running).await;
     let (_viewer, mut reader) = control.stream(attach(&runner, 0)).await;
     let epoch_10 = Some(epoch(10));
     let go = v1::InputStream {
@@ -249,9 +251,9 @@ async fn a_viewer_that_is_behind_when_its_runner_ends_sees_the_rest() {
     };
     assert!(matches!(ask(&control, Request::Input(go)).await, Reply::Input(_)));
     // Nothing is read until the end is acknowledged and the shim has gone.
-    let ended = control.state_of(&runner, Terminated).await;
+    let ended = control.wait_for_state(&runner, Terminated).await;
     control.acknowledge(&ended).await;
-    until("its shim is gone", || shims_of(&runner) == 0).await;
+    until("its shim is gone", || shim_process_count(&runner) == 0).await;
     let (bytes, _) = read_output(&mut reader, 0, |_, exit| exit.is_some()).await;
     assert_eq!(bytes.len(), 8_000_000);
 }
@@ -261,10 +263,10 @@ async fn sigterm_leaves_runners_alive() {
     let farm = Farm::joined().await;
     let runner = unique_id();
     let (mut agent, mut control) = farm.agent_with(10, vec![run_order(&runner, 10, "exec sleep 1000")]).await;
-    let running = control.state_of(&runner, Running).await;
+    let running = control.wait_for_state(&runner, Running).await;
     agent.signal(Signal::TERM);
     assert!(agent.ended().await.success());
-    agent.says("runners keep running").await;
+    agent.wait_for_log("runners keep running").await;
     assert!(alive(running.pid));
 }
 
@@ -274,25 +276,25 @@ async fn stop_runners_needs_no_node_and_no_agent() {
     let (first, second) = (unique_id(), unique_id());
     let ignoring = "trap '' TERM INT HUP; while :; do sleep 1; done";
     let (mut agent, mut control) = farm.agent_with(10, vec![run_order(&first, 10, ignoring)]).await;
-    let running = control.state_of(&first, Running).await;
+    let running = control.wait_for_state(&first, Running).await;
     drop(control);
     let stopped = stop(&farm.data_dir(), &["--runners"]).await;
     assert!(stopped.status.success(), "{}", String::from_utf8_lossy(&stopped.stderr));
     assert!(agent.ended().await.success());
     assert!(!alive(running.pid));
-    until("its shim is gone", || shims_of(&first) == 0).await;
+    until("its shim is gone", || shim_process_count(&first) == 0).await;
 
     // At the next start it is reported as ended, and nothing is restarted.
     let (agent, mut control) = farm
         .agent_with(11, vec![run_order(&first, 10, ignoring), run_order(&second, 11, "exec sleep 1000")])
         .await;
     assert_eq!(control.hello.runners[0].reason, "host_stopped");
-    let running = control.state_of(&second, Running).await;
+    let running = control.wait_for_state(&second, Running).await;
     agent.kill().await;
     let stopped = stop(&farm.data_dir(), &["--runners"]).await;
     assert!(stopped.status.success(), "{}", String::from_utf8_lossy(&stopped.stderr));
     assert!(!alive(running.pid));
-    until("its shim is gone", || shims_of(&second) == 0).await;
+    until("its shim is gone", || shim_process_count(&second) == 0).await;
     let _agent = farm.agent();
     let third = farm.gateway.accept().await;
     let reasons: Vec<_> = third.hello.runners.iter().map(|report| report.reason.as_str()).collect();
@@ -300,18 +302,18 @@ async fn stop_runners_needs_no_node_and_no_agent() {
 }
 
 #[tokio::test]
-async fn an_intent_without_a_shim_is_carried_out_after_a_restart() {
+async fn a_runner_directory_without_a_shim_is_started_after_a_restart() {
     let farm = Farm::joined().await;
-    let (count, script) = counted(&farm);
+    let (count, script) = start_counting_script(&farm);
     let runner = unique_id();
-    // What `kill -9` leaves between the directory and the shim.
+    // An agent leaves this behind when it is killed after creating a runner's directory but before starting its shim.
     std::fs::create_dir(farm.runner_dir(&runner, 10)).unwrap();
     let _agent = farm.agent();
     let mut control = farm.gateway.accept().await;
     assert_eq!((control.hello.runners[0].rev, control.hello.runners[0].state()), (0, Starting));
     control.welcome(10, vec![run_order(&runner, 10, &script)]).await;
-    control.state_of(&runner, Running).await;
-    until("the command runs", || starts(&count) == 1).await;
+    control.wait_for_state(&runner, Running).await;
+    until("the command runs", || start_count(&count) == 1).await;
 }
 
 #[tokio::test]
@@ -321,21 +323,21 @@ async fn two_agents_on_one_directory_are_refused() {
     let _control = farm.gateway.accept().await;
     let mut second = farm.agent();
     assert_eq!(second.ended().await.code(), Some(5));
-    second.says("an agent runs on this data directory already").await;
+    second.wait_for_log("an agent runs on this data directory already").await;
 }
 
 #[tokio::test]
-async fn a_copy_of_the_data_directory_is_turned_away_before_it_touches_anything() {
+async fn an_agent_on_a_copied_data_directory_exits_without_changing_anything() {
     let farm = Farm::joined().await;
     let runner = unique_id();
     let (_agent, mut control) = farm.agent_with(10, vec![run_order(&runner, 10, "exec sleep 1000")]).await;
-    let running = control.state_of(&runner, Running).await;
+    let running = control.wait_for_state(&runner, Running).await;
     let copy = farm.dir.path().join("copy");
     let copied = std::process::Command::new("cp").arg("-r").arg(farm.data_dir()).arg(&copy).status().unwrap();
     assert!(copied.success());
     let mut second = Agent::run(&copy);
     assert_eq!(second.ended().await.code(), Some(5));
-    second.says("another agent of this same host").await;
+    second.wait_for_log("another agent of this same host").await;
     assert!(alive(running.pid));
 }
 

@@ -1,4 +1,5 @@
-//! Tests of adopting shims across agent restarts; the directory is the source of truth.
+//! Tests adoption. Each runner is supervised by its own process, the shim, which outlives the agent. A restarted agent "adopts" a runner by
+//! reading the runner's directory and reconnecting to its shim, or by finding out how it ended.
 
 use std::io::{Read, Write};
 use std::process::Command;
@@ -13,16 +14,16 @@ use stratavore_proto::v1::RunnerState;
 
 use super::support::*;
 
-/// Directory the dying agent below is told to use.
-const PLACE: &str = "SHIM_TEST_PLACE";
+/// The environment variable that gives `an_agent_that_dies` its directory.
+const DIR_VARIABLE: &str = "SHIM_TEST_PLACE";
 
-/// Not a test: what `the_runner_outlives_the_process_that_started_it` runs as its agent. It starts a runner, and dies
-/// as an agent dies under `kill -9`.
+/// Not a test: `the_runner_outlives_the_process_that_started_it` runs this in a child process as its agent. It starts a runner and then
+/// kills itself with SIGKILL.
 #[tokio::test]
 #[ignore = "the body of another test's helper process"]
 async fn an_agent_that_dies() {
-    let Some(path) = std::env::var_os(PLACE) else { return };
-    let place = Place::new();
+    let Some(path) = std::env::var_os(DIR_VARIABLE) else { return };
+    let fixture = Fixture::new();
     let sockets = std::path::Path::new(&path).join("s");
     std::fs::create_dir_all(&sockets).unwrap();
     let launcher =
@@ -31,20 +32,20 @@ async fn an_agent_that_dies() {
     let script =
         "n=0; while [ $n -lt 20000 ]; do echo line $n; n=$((n+1)); done; read go; echo went; exit 42";
     let dir = std::path::Path::new(&path).join("runner");
-    launcher.start(&dir, place.spec(shell(script, true))).await.unwrap();
+    launcher.start(&dir, fixture.spec(shell(script, true))).await.unwrap();
     signal_all(&[i32::try_from(std::process::id()).unwrap()], Signal::KILL);
 }
 
 #[tokio::test]
 async fn the_runner_outlives_the_process_that_started_it() {
-    let place = Place::new();
+    let fixture = Fixture::new();
     let helper = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "adoption::an_agent_that_dies", "--ignored", "--nocapture"])
-        .env(PLACE, place.path())
+        .env(DIR_VARIABLE, fixture.path())
         .output()
         .unwrap();
     assert!(!helper.status.success(), "it was killed: {helper:?}");
-    let Adoption::Live(client) = place.launcher.adopt(&place.dir()).await.unwrap() else {
+    let Adoption::Live(client) = fixture.launcher.adopt(&fixture.dir()).await.unwrap() else {
         panic!("not alive")
     };
     assert_eq!(client.observation().state(), RunnerState::Running);
@@ -63,28 +64,28 @@ async fn the_runner_outlives_the_process_that_started_it() {
 #[tokio::test]
 async fn a_shim_that_was_killed_is_lost_and_its_tree_gone() {
     for fence in [FencePreference::Weak, FencePreference::Auto] {
-        let place = Place::with_fence(fence);
+        let fixture = Fixture::with_fence(fence);
         let tag = format!("lost-{}", fresh_id());
         // Ignores the hangup that the dying terminal sends.
-        let client = place
+        let client = fixture
             .start(shell(
                 &format!("trap '' HUP; sh -c 'trap \"\" HUP; while :; do sleep 1; done' x {tag}"),
                 true,
             ))
             .await;
-        until("it runs", || !tagged(&tag).is_empty()).await;
+        until("it runs", || !pids_with_tag(&tag).is_empty()).await;
         let watch = client.watch();
-        signal_all(&[place.identity().pid], Signal::KILL);
+        signal_all(&[fixture.identity().pid], Signal::KILL);
         until("the client sees it", || watch.has_changed().is_err()).await;
-        let observation = match place.launcher.adopt(&place.dir()).await.unwrap() {
+        let observation = match fixture.launcher.adopt(&fixture.dir()).await.unwrap() {
             Adoption::ShimLost(observation) => observation,
             other => panic!("{other:?}"),
         };
         assert_eq!(observation.reason, "shim_lost");
         assert_eq!(observation.state(), RunnerState::Failed);
-        assert_eq!(tagged(&tag), Vec::<i32>::new());
+        assert_eq!(pids_with_tag(&tag), Vec::<i32>::new());
         assert!(observation.rev > 4, "newer than everything the shim has said");
-        match place.launcher.adopt(&place.dir()).await.unwrap() {
+        match fixture.launcher.adopt(&fixture.dir()).await.unwrap() {
             Adoption::Exited(again) => assert_eq!(again, observation),
             other => panic!("{other:?}"),
         }
@@ -92,18 +93,19 @@ async fn a_shim_that_was_killed_is_lost_and_its_tree_gone() {
 }
 
 /// Ends the runner without its socket, as a stop request does; returns how it ended.
-async fn ended_by_force(place: &Place) -> v1::Observation {
-    assert!(place.launcher.signal_shim(&place.dir(), true).unwrap(), "it lived until now");
-    match place.launcher.adopt(&place.dir()).await.unwrap() {
+async fn ended_by_force(fixture: &Fixture) -> v1::Observation {
+    assert!(fixture.launcher.signal_shim(&fixture.dir(), true).unwrap(), "it lived until now");
+    match fixture.launcher.adopt(&fixture.dir()).await.unwrap() {
         Adoption::ShimLost(observation) => observation,
         other => panic!("{other:?}"),
     }
 }
 
-/// The runner is alive, is shown as running, and a stop request still ends it.
-async fn is_silent(place: &Place, why: &str) {
-    let identity = place.identity();
-    match place.launcher.adopt(&place.dir()).await.unwrap() {
+/// Asserts that the shim does not respond, for the reason `why`, that its runner is still reported as running, and that a forced stop still
+/// ends it.
+async fn assert_unresponsive_and_kill(fixture: &Fixture, why: &str) {
+    let identity = fixture.identity();
+    match fixture.launcher.adopt(&fixture.dir()).await.unwrap() {
         Adoption::Unresponsive { observation, cause } => {
             assert_eq!((observation.state(), observation.rev), (RunnerState::Running, 2));
             assert!(cause.contains(why), "{cause}");
@@ -111,36 +113,36 @@ async fn is_silent(place: &Place, why: &str) {
         other => panic!("{other:?}"),
     }
     assert!(Stat::read(identity.pid).unwrap().alive() && Stat::read(identity.child).unwrap().alive());
-    assert_eq!(ended_by_force(place).await.reason, "shim_lost");
+    assert_eq!(ended_by_force(fixture).await.reason, "shim_lost");
     assert!(Stat::read(identity.child).is_none_or(|stat| !stat.alive()));
 }
 
 #[tokio::test]
-async fn a_stopped_shim_lives_until_somebody_wants_its_end() {
-    let place = Place::new();
-    drop(place.start(command(&["sleep", "1000"], true)).await);
-    signal_all(&[place.identity().pid], Signal::STOP);
-    is_silent(&place, "did not answer").await;
+async fn a_suspended_shim_is_left_alive_until_a_stop_is_requested() {
+    let fixture = Fixture::new();
+    drop(fixture.start(command(&["sleep", "1000"], true)).await);
+    signal_all(&[fixture.identity().pid], Signal::STOP);
+    assert_unresponsive_and_kill(&fixture, "did not answer").await;
 }
 
 #[tokio::test]
-async fn a_shim_without_sockets_lives_until_somebody_wants_its_end() {
-    let place = Place::new();
-    drop(place.start(command(&["sleep", "1000"], true)).await);
-    place.has_lasted().await;
-    std::fs::remove_file(place.identity().socket).unwrap();
-    std::fs::remove_file(place.dir().join("sock")).unwrap();
-    is_silent(&place, "socket").await;
+async fn a_shim_without_sockets_is_left_alive_until_a_stop_is_requested() {
+    let fixture = Fixture::new();
+    drop(fixture.start(command(&["sleep", "1000"], true)).await);
+    fixture.wait_for_second_socket().await;
+    std::fs::remove_file(fixture.identity().socket).unwrap();
+    std::fs::remove_file(fixture.dir().join("sock")).unwrap();
+    assert_unresponsive_and_kill(&fixture, "socket").await;
 }
 
 #[tokio::test]
-async fn a_shim_of_another_protocol_lives_until_somebody_wants_its_end() {
+async fn a_shim_of_another_protocol_is_left_alive_until_a_stop_is_requested() {
     use stratavore_agent::shim::wire::{Refused, frame, kind};
-    let place = Place::new();
-    drop(place.start(command(&["sleep", "1000"], true)).await);
-    place.has_lasted().await;
-    let socket = place.identity().socket;
-    for socket_path in [&socket, &place.dir().join("sock")] {
+    let fixture = Fixture::new();
+    drop(fixture.start(command(&["sleep", "1000"], true)).await);
+    fixture.wait_for_second_socket().await;
+    let socket = fixture.identity().socket;
+    for socket_path in [&socket, &fixture.dir().join("sock")] {
         std::fs::remove_file(socket_path).unwrap();
     }
     let stand_in = std::os::unix::net::UnixListener::bind(&socket).unwrap();
@@ -153,18 +155,18 @@ async fn a_shim_of_another_protocol_lives_until_somebody_wants_its_end() {
             stream.write_all(&frame(kind::REFUSED, &refused)).unwrap();
         }
     });
-    is_silent(&place, "this shim speaks protocol 7 to 9").await;
+    assert_unresponsive_and_kill(&fixture, "this shim speaks protocol 7 to 9").await;
 }
 
 #[tokio::test]
-async fn a_logout_that_empties_the_runtime_directory_puts_nothing_out_of_reach() {
-    let place = Place::new();
-    let running = place.start(shell("read line; echo got $line; read line", true)).await;
-    place.has_lasted().await;
-    std::fs::remove_dir_all(place.path().join("s")).unwrap();
-    // For viewers of the agent that runs, and for the next agent.
+async fn a_runner_stays_reachable_after_a_logout_empties_the_runtime_directory() {
+    let fixture = Fixture::new();
+    let running = fixture.start(shell("read line; echo got $line; read line", true)).await;
+    fixture.wait_for_second_socket().await;
+    std::fs::remove_dir_all(fixture.path().join("s")).unwrap();
+    // Both the running agent and the next one must still reach the shim.
     let mut viewer = Viewer::open(&running, raw_from(0)).await;
-    adopted(&place).await.input(b"hello\n".to_vec(), true, "test").await.unwrap();
+    adopted(&fixture).await.input(b"hello\n".to_vec(), true, "test").await.unwrap();
     viewer.until_text("got hello").await;
     running.stop(true, "").await.unwrap();
     end(&running).await;
@@ -172,15 +174,15 @@ async fn a_logout_that_empties_the_runtime_directory_puts_nothing_out_of_reach()
 
 #[tokio::test]
 async fn what_starts_after_a_logout_runs_and_is_reached() {
-    let place = Place::new();
-    place.launcher.warm_up().await;
-    std::fs::remove_dir_all(place.path().join("s")).unwrap();
-    let client = place.start(shell("exit 7", false)).await;
+    let fixture = Fixture::new();
+    fixture.launcher.warm_up().await;
+    std::fs::remove_dir_all(fixture.path().join("s")).unwrap();
+    let client = fixture.start(shell("exit 7", false)).await;
     assert_eq!(end(&client).await.exit.unwrap().code, Some(7));
 }
 
-async fn adopted(place: &Place) -> stratavore_agent::runner::Client {
-    match place.launcher.adopt(&place.dir()).await.unwrap() {
+async fn adopted(fixture: &Fixture) -> stratavore_agent::runner::Client {
+    match fixture.launcher.adopt(&fixture.dir()).await.unwrap() {
         Adoption::Live(client) => client,
         other => panic!("{other:?}"),
     }
@@ -188,38 +190,38 @@ async fn adopted(place: &Place) -> stratavore_agent::runner::Client {
 
 /// A dead runner's pid may have been reused by another process, whose session then looks like the runner's.
 #[tokio::test]
-async fn a_session_that_has_a_dead_runners_number_is_a_strangers() {
-    let place = Place::new();
-    let client = place.start(command(&["sleep", "1000"], true)).await;
-    let mut identity = place.identity();
+async fn a_process_that_reuses_a_dead_runners_pid_is_not_killed() {
+    let fixture = Fixture::new();
+    let client = fixture.start(command(&["sleep", "1000"], true)).await;
+    let mut identity = fixture.identity();
     signal_all(&[identity.pid], Signal::KILL);
     until("it is dead", || Stat::read(identity.child).is_none_or(|stat| !stat.alive())).await;
     drop(client);
     // Start times have a resolution of a hundredth of a second; no pid is reused within that time.
     tokio::time::sleep(Duration::from_millis(20)).await;
-    let mut stranger = Command::new("setsid").args(["sleep", "1000"]).spawn().unwrap();
-    identity.child = i32::try_from(stranger.id()).unwrap();
+    let mut unrelated = Command::new("setsid").args(["sleep", "1000"]).spawn().unwrap();
+    identity.child = i32::try_from(unrelated.id()).unwrap();
     until("it leads a session", || {
         Stat::read(identity.child).is_some_and(|stat| stat.session == identity.child)
     })
     .await;
-    identity.write(&place.dir()).unwrap();
-    match place.launcher.adopt(&place.dir()).await.unwrap() {
+    identity.write(&fixture.dir()).unwrap();
+    match fixture.launcher.adopt(&fixture.dir()).await.unwrap() {
         Adoption::ShimLost(observation) => assert_eq!(observation.reason, "shim_lost"),
         other => panic!("{other:?}"),
     }
-    assert!(stranger.try_wait().unwrap().is_none(), "a stranger was killed");
-    stranger.kill().unwrap();
-    stranger.wait().unwrap();
+    assert!(unrelated.try_wait().unwrap().is_none(), "an unrelated process was killed");
+    unrelated.kill().unwrap();
+    unrelated.wait().unwrap();
 }
 
 #[tokio::test]
-async fn another_boot_means_rebooted() {
-    let place = Place::new();
-    std::fs::create_dir(place.dir()).unwrap();
+async fn another_boot_id_is_reported_as_a_reboot() {
+    let fixture = Fixture::new();
+    std::fs::create_dir(fixture.dir()).unwrap();
     let identity = Identity {
         protocol: 1,
-        runner: place.runner.clone(),
+        runner: fixture.runner.clone(),
         incarnation: 1,
         index: 42,
         pid: 1,
@@ -227,49 +229,49 @@ async fn another_boot_means_rebooted() {
         child: 2,
         child_ticks: 3,
         boot_id: "another boot".into(),
-        socket: place.path().join("gone.sock"),
+        socket: fixture.path().join("gone.sock"),
         fence: "weak".into(),
         cgroup: Default::default(),
         started_at_unix_ms: 1,
     };
-    identity.write(&place.dir()).unwrap();
-    match place.launcher.adopt(&place.dir()).await.unwrap() {
+    identity.write(&fixture.dir()).unwrap();
+    match fixture.launcher.adopt(&fixture.dir()).await.unwrap() {
         Adoption::ShimLost(observation) => assert_eq!(observation.reason, "host_rebooted"),
         other => panic!("{other:?}"),
     }
-    // So that the place does not look for a process to kill.
-    std::fs::remove_dir_all(place.dir()).unwrap();
+    // Remove the made-up identity, so that dropping the fixture does not try to kill its pid.
+    std::fs::remove_dir_all(fixture.dir()).unwrap();
 }
 
 #[tokio::test]
 async fn an_empty_directory_never_ran() {
-    let place = Place::new();
-    std::fs::create_dir(place.dir()).unwrap();
-    assert!(matches!(place.launcher.adopt(&place.dir()).await.unwrap(), Adoption::Empty));
-    let client = place.start(command(&["true"], false)).await;
+    let fixture = Fixture::new();
+    std::fs::create_dir(fixture.dir()).unwrap();
+    assert!(matches!(fixture.launcher.adopt(&fixture.dir()).await.unwrap(), Adoption::Empty));
+    let client = fixture.start(command(&["true"], false)).await;
     assert_eq!(end(&client).await.exit.unwrap().code, Some(0));
 }
 
-/// An agent's data directory that contains the runner of `place`.
-fn data(place: &Place, name: &str) -> std::path::PathBuf {
-    let root = place.path().join(name);
+/// Creates an empty agent data directory called `name` within the fixture.
+fn data(fixture: &Fixture, name: &str) -> std::path::PathBuf {
+    let root = fixture.path().join(name);
     std::fs::create_dir_all(root.join("runners")).unwrap();
     root
 }
 
 #[tokio::test]
 async fn a_copy_of_the_directory_of_a_living_agent_touches_nothing() {
-    let mut place = Place::new();
-    let root = data(&place, "data");
-    place.dir = root.join(format!("runners/{}-1.42", place.runner));
-    let client = place.start(command(&["sleep", "1000"], true)).await;
+    let mut fixture = Fixture::new();
+    let root = data(&fixture, "data");
+    fixture.dir = root.join(format!("runners/{}-1.42", fixture.runner));
+    let client = fixture.start(command(&["sleep", "1000"], true)).await;
     let lock = std::fs::File::create(root.join("LOCK")).unwrap();
     lock.lock().unwrap();
-    let copy = place.path().join("copy");
+    let copy = fixture.path().join("copy");
     let copied = Command::new("cp").arg("-r").arg(&root).arg(&copy).status().unwrap();
     assert!(copied.success());
-    let pid = place.identity().pid;
-    match place.launcher.adopt(&copy.join("runners").join(place.dir.file_name().unwrap())).await {
+    let pid = fixture.identity().pid;
+    match fixture.launcher.adopt(&copy.join("runners").join(fixture.dir.file_name().unwrap())).await {
         Err(AdoptError::Copied { pid: named }) => assert_eq!(named, pid),
         other => panic!("{other:?}"),
     }
@@ -280,32 +282,33 @@ async fn a_copy_of_the_directory_of_a_living_agent_touches_nothing() {
 
 #[tokio::test]
 async fn a_data_directory_that_was_copied_to_another_disk_has_its_sessions() {
-    let mut place = Place::new();
-    let root = data(&place, "data");
-    place.dir = root.join(format!("runners/{}-1.42", place.runner));
+    let mut fixture = Fixture::new();
+    let root = data(&fixture, "data");
+    fixture.dir = root.join(format!("runners/{}-1.42", fixture.runner));
     let script = "echo before; read line; echo after $line; exit 5";
-    let client = place.start(shell(script, false)).await;
+    let client = fixture.start(shell(script, false)).await;
     let mut viewer = Viewer::open(&client, raw_from(0)).await;
     viewer.until_text("before").await;
     drop((viewer, client));
-    let (old, new) = (place.path().join("old"), place.path().join("new"));
+    let (old, new) = (fixture.path().join("old"), fixture.path().join("new"));
     assert!(Command::new("cp").arg("-a").arg(&root).arg(&new).status().unwrap().success());
     std::fs::rename(&root, &old).unwrap();
     std::fs::rename(&new, &root).unwrap();
 
-    let client = adopted(&place).await;
+    let client = adopted(&fixture).await;
     client.input(b"all\n".to_vec(), false, "test").await.unwrap();
     let ended = end(&client).await;
     assert_eq!(ended.exit.as_ref().unwrap().code, Some(5));
-    stratavore_agent::runner::store_exit_record(&place.dir(), &ended).unwrap();
+    stratavore_agent::runner::store_exit_record(&fixture.dir(), &ended).unwrap();
     client.reap().await.unwrap();
-    // Nothing of it needs the old disk any more.
+    // The exit record and the log must be readable without the old directory.
     std::fs::remove_dir_all(&old).unwrap();
-    match place.launcher.adopt(&place.dir()).await.unwrap() {
+    match fixture.launcher.adopt(&fixture.dir()).await.unwrap() {
         Adoption::Exited(again) => assert_eq!(again.exit, ended.exit),
         other => panic!("{other:?}"),
     }
-    let mut chunks = stratavore_agent::runner::read_logs(&place.dir(), v1::ReadLogsRequest::default(), None);
+    let mut chunks =
+        stratavore_agent::runner::read_logs(&fixture.dir(), v1::ReadLogsRequest::default(), None);
     let mut text = Vec::new();
     while let Some(chunk) = chunks.recv().await {
         text.extend(chunk.unwrap().data);
@@ -314,11 +317,11 @@ async fn a_data_directory_that_was_copied_to_another_disk_has_its_sessions() {
 }
 
 #[tokio::test]
-async fn a_missing_lock_file_is_no_missing_shim() {
-    let place = Place::new();
-    drop(place.start(command(&["sleep", "1000"], true)).await);
-    std::fs::remove_file(place.dir().join("shim.lock")).unwrap();
-    let client = adopted(&place).await;
+async fn a_shim_is_adopted_without_its_lock_file() {
+    let fixture = Fixture::new();
+    drop(fixture.start(command(&["sleep", "1000"], true)).await);
+    std::fs::remove_file(fixture.dir().join("shim.lock")).unwrap();
+    let client = adopted(&fixture).await;
     assert_eq!(client.observation().state(), RunnerState::Running);
     client.stop(true, "").await.unwrap();
     end(&client).await;
@@ -326,16 +329,16 @@ async fn a_missing_lock_file_is_no_missing_shim() {
 
 #[tokio::test]
 async fn a_session_that_a_restored_backup_does_not_know_is_taken_back() {
-    let mut place = Place::new();
-    let runners = data(&place, "data").join("runners");
-    place.dir = runners.join(format!("{}-1.42", place.runner));
-    drop(place.start(command(&["sleep", "1000"], true)).await);
-    let pid = place.identity().pid;
+    let mut fixture = Fixture::new();
+    let runners = data(&fixture, "data").join("runners");
+    fixture.dir = runners.join(format!("{}-1.42", fixture.runner));
+    drop(fixture.start(command(&["sleep", "1000"], true)).await);
+    let pid = fixture.identity().pid;
     std::fs::remove_dir_all(&runners).unwrap();
     std::fs::create_dir(&runners).unwrap();
-    place.launcher.recover_stray_shims(&runners);
-    assert_eq!(place.identity().pid, pid);
-    let client = adopted(&place).await;
+    fixture.launcher.recover_stray_shims(&runners);
+    assert_eq!(fixture.identity().pid, pid);
+    let client = adopted(&fixture).await;
     client.stop(true, "").await.unwrap();
     assert_eq!(end(&client).await.state(), RunnerState::Terminated);
 }

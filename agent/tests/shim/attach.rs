@@ -1,8 +1,10 @@
-//! Tests of viewers: one drives, many observe, none blocks another, and no byte is lost or duplicated.
+//! Tests viewers, the clients that attach to a runner's terminal through its supervising process (the shim). One viewer, the driver, may
+//! type; the others observe. A terminal viewer first gets a snapshot of the screen, and a raw viewer gets only the output bytes. No viewer
+//! may block another, and no byte may be lost or duplicated.
 
 use stratavore_agent::runner::ClientError;
 use stratavore_proto::v1;
-use stratavore_proto::v1::attach_request::Message as Ask;
+use stratavore_proto::v1::attach_request::Message as RequestMessage;
 
 use super::support::*;
 
@@ -17,9 +19,9 @@ fn flood(lines: u64) -> v1::RunnerStart {
 
 #[tokio::test]
 async fn reconnecting_at_an_offset_under_a_flood_loses_and_doubles_nothing() {
-    let place = Place::new();
+    let fixture = Fixture::new();
     let lines = 400_000;
-    let client = place.start(flood(lines)).await;
+    let client = fixture.start(flood(lines)).await;
     let mut all = Vec::new();
     let mut visits = 0;
     let last = format!("n{lines}\n");
@@ -40,8 +42,8 @@ async fn reconnecting_at_an_offset_under_a_flood_loses_and_doubles_nothing() {
 
 #[tokio::test]
 async fn a_terminal_viewer_goes_on_from_its_offset_without_a_snapshot() {
-    let place = Place::new();
-    let client = place.start(flood(1000)).await;
+    let fixture = Fixture::new();
+    let client = fixture.start(flood(1000)).await;
     let mut first = Viewer::open(&client, raw_from(0)).await;
     first.until_text("n500\n").await;
     let from = first.next.unwrap();
@@ -56,11 +58,11 @@ async fn a_terminal_viewer_goes_on_from_its_offset_without_a_snapshot() {
 
 #[tokio::test]
 async fn an_offset_that_rotated_away_becomes_a_snapshot_or_a_gap() {
-    let mut place = Place::new();
-    place.launcher = place.launcher.clone().with_log_limits(64 * 1024, 2);
-    let client = place.start(flood(100_000)).await;
+    let mut fixture = Fixture::new();
+    fixture.launcher = fixture.launcher.clone().with_log_limits(64 * 1024, 2);
+    let client = fixture.start(flood(100_000)).await;
     let bytes: u64 = (1..=100_000).map(|line| format!("n{line}\n").len() as u64).sum();
-    // Its end comes as output or, when the viewer is slow, within a snapshot.
+    // The last line arrives as output or, when the viewer is slow, within a snapshot.
     let mut all = Viewer::open(&client, observing()).await;
     all.until("the last line", |viewer| viewer.next.is_some_and(|next| next >= bytes)).await;
     let mut screen =
@@ -69,16 +71,16 @@ async fn an_offset_that_rotated_away_becomes_a_snapshot_or_a_gap() {
     screen.until("a snapshot", |viewer| viewer.snapshots == 1).await;
     let mut raw = Viewer::open(&client, raw_from(0)).await;
     raw.until_text("n100000").await;
-    assert!(numbers(&raw.text())[0] > 1, "what is gone is gone");
+    assert!(numbers(&raw.text())[0] > 1, "rotated output is not sent");
     let end = *numbers(&raw.text()).last().unwrap();
     assert_eq!(end, 100_000);
 }
 
 #[tokio::test]
-async fn a_stopped_viewer_stalls_nobody_and_gets_the_present_when_it_wakes() {
-    let place = Place::new();
+async fn a_stalled_viewer_blocks_no_others_and_catches_up_later() {
+    let fixture = Fixture::new();
     let lines = 600_000;
-    let client = place.start(flood(lines)).await;
+    let client = fixture.start(flood(lines)).await;
     let mut asleep = Viewer::open(&client, observing()).await;
     let mut raw_asleep = Viewer::open(&client, raw_from(0)).await;
     let mut awake = Viewer::open(&client, raw_from(0)).await;
@@ -86,7 +88,7 @@ async fn a_stopped_viewer_stalls_nobody_and_gets_the_present_when_it_wakes() {
     assert_eq!(numbers(&awake.text()), (1..=lines).collect::<Vec<_>>());
     client.input(b"\n".to_vec(), false, "test").await.unwrap();
     awake.until_exit().await;
-    // The screen viewer skips what it slept through, the raw one reads it all from the log.
+    // The terminal viewer skips the missed output with a new snapshot; the raw viewer reads all of it from the log.
     asleep.until_exit().await;
     assert!(asleep.snapshots >= 2, "{} snapshots", asleep.snapshots);
     raw_asleep.until_exit().await;
@@ -95,8 +97,8 @@ async fn a_stopped_viewer_stalls_nobody_and_gets_the_present_when_it_wakes() {
 
 #[tokio::test]
 async fn one_drives_and_others_are_refused_or_take_over() {
-    let place = Place::new();
-    let client = place.start(shell("stty -echo; while read line; do echo said:$line; done", true)).await;
+    let fixture = Fixture::new();
+    let client = fixture.start(shell("stty -echo; while read line; do echo said:$line; done", true)).await;
     let mut driver = Viewer::try_open(&client, sized(30, 100), "anna").await.unwrap();
     assert!(driver.ready.driver);
     match Viewer::try_open(&client, sized(10, 10), "bert").await {
@@ -122,10 +124,12 @@ async fn one_drives_and_others_are_refused_or_take_over() {
     driver.type_in("driver\n").await;
     observer.until_text("said:driver").await;
     assert!(!observer.text().contains("said:observer"));
-    observer.send(Ask::TakeDriver(true)).await;
-    observer.until("the wheel", |viewer| viewer.driver.as_ref().is_some_and(|driver| driver.driver)).await;
+    observer.send(RequestMessage::TakeDriver(true)).await;
+    observer
+        .until("it is the driver", |viewer| viewer.driver.as_ref().is_some_and(|driver| driver.driver))
+        .await;
     driver
-        .until("it lost the wheel", |viewer| viewer.driver.as_ref().is_some_and(|driver| !driver.driver))
+        .until("it no longer drives", |viewer| viewer.driver.as_ref().is_some_and(|driver| !driver.driver))
         .await;
     assert_eq!(driver.driver.as_ref().unwrap().driver_name, "bert");
     observer.type_in("now\n").await;
@@ -144,8 +148,8 @@ async fn one_drives_and_others_are_refused_or_take_over() {
 
 #[tokio::test]
 async fn typing_without_attaching_respects_the_driver() {
-    let place = Place::new();
-    let client = place.start(shell("read a; echo $a; read b; echo $b", true)).await;
+    let fixture = Fixture::new();
+    let client = fixture.start(shell("read a; echo $a; read b; echo $b", true)).await;
     let mut driver = Viewer::open(&client, sized(24, 80)).await;
     match client.input(b"x\n".to_vec(), false, "script").await {
         Err(ClientError::Refused { code, .. }) => assert_eq!(code, "driver_taken"),
@@ -169,8 +173,8 @@ async fn typing_without_attaching_respects_the_driver() {
 
 #[tokio::test]
 async fn whoever_attaches_after_the_end_sees_the_last_screen_and_the_exit() {
-    let place = Place::new();
-    let client = place.start(shell("echo the last words; exit 5", true)).await;
+    let fixture = Fixture::new();
+    let client = fixture.start(shell("echo the last words; exit 5", true)).await;
     end(&client).await;
     let mut late = Viewer::open(&client, sized(24, 80)).await;
     let exit = late.until_exit().await;
@@ -181,9 +185,9 @@ async fn whoever_attaches_after_the_end_sees_the_last_screen_and_the_exit() {
 #[tokio::test]
 async fn garbage_on_the_socket_harms_nobody() {
     use std::io::Write;
-    let place = Place::new();
-    let client = place.start(shell("echo up; read x; echo alive", true)).await;
-    let socket = place.identity().socket;
+    let fixture = Fixture::new();
+    let client = fixture.start(shell("echo up; read x; echo alive", true)).await;
+    let socket = fixture.identity().socket;
     for garbage in [&b"\xff\xff\xff\xff"[..], b"\0\0\0\0", b"\x05\0\0\0\x04abcd", b"GET / HTTP/1.1\r\n\r\n"] {
         let mut stream = std::os::unix::net::UnixStream::connect(&socket).unwrap();
         stream.write_all(garbage).unwrap();
@@ -194,9 +198,9 @@ async fn garbage_on_the_socket_harms_nobody() {
 
 #[tokio::test]
 async fn a_viewer_that_is_behind_still_gets_the_end_after_the_reaping() {
-    let place = Place::new();
+    let fixture = Fixture::new();
     let lines = 300_000;
-    let client = place.start(shell(&format!("stty -opost; seq -f 'n%.0f' 1 {lines}; exit 6"), true)).await;
+    let client = fixture.start(shell(&format!("stty -opost; seq -f 'n%.0f' 1 {lines}; exit 6"), true)).await;
     let mut behind = Viewer::open(&client, raw_from(0)).await;
     end(&client).await;
     client.reap().await.unwrap();
@@ -205,9 +209,9 @@ async fn a_viewer_that_is_behind_still_gets_the_end_after_the_reaping() {
 }
 
 #[tokio::test]
-async fn a_raw_viewer_is_told_where_now_is() {
-    let place = Place::new();
-    let client = place.start(shell("stty -echo; echo before; read go", true)).await;
+async fn a_raw_viewer_receives_the_current_offset() {
+    let fixture = Fixture::new();
+    let client = fixture.start(shell("stty -echo; echo before; read go", true)).await;
     let mut first = Viewer::open(&client, raw_from(0)).await;
     first.until_text("before\r\n").await;
     let mut second = Viewer::open(&client, v1::AttachOpen { raw: true, ..Default::default() }).await;

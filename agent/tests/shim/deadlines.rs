@@ -1,4 +1,7 @@
-//! P10, P11, P13 with real shims, real trees and the kernel's clock.
+//! Tests lease deadlines with real processes and the kernel's clock. The shim, the process that supervises one runner, must end the
+//! runner's whole process tree by its deadline, even without an agent. The fence (a cgroup or a PID namespace) is its means of killing that
+//! tree. A grant from the cluster can only extend a deadline, unless it is a "bounding" grant; a deadline of 0 means none. Prefixes such as
+//! `p11_` name rules in docs/protocol.md.
 
 use std::time::Duration;
 
@@ -12,8 +15,8 @@ use super::support::*;
 
 const REASON: &str = "lease_expired";
 
-/// Far enough away for a start on a busy machine, near enough to be waited for.
-const NEAR: Duration = Duration::from_secs(6);
+/// Long enough for a runner to start on a busy machine, and short enough to wait for.
+const TIME_TO_DEADLINE: Duration = Duration::from_secs(6);
 
 fn now() -> Duration {
     let time = clock_gettime(ClockId::Boottime);
@@ -24,42 +27,42 @@ fn ns(at: Duration) -> u64 {
     u64::try_from(at.as_nanos()).unwrap()
 }
 
-fn leased(fence: FencePreference, deadline: Duration) -> Place {
-    let mut place = Place::with_fence(fence);
-    place.lease = Lease { deadline_ns: ns(deadline), ..Default::default() };
+fn fixture_with_deadline(fence: FencePreference, deadline: Duration) -> Fixture {
+    let mut fixture = Fixture::with_fence(fence);
+    fixture.lease = Lease { deadline_ns: ns(deadline), ..Default::default() };
     // Longer than the second by which KILL precedes the deadline, so that the stop sequence runs first.
-    place.kill_grace = Duration::from_secs(3);
-    place
+    fixture.kill_grace = Duration::from_secs(3);
+    fixture
 }
 
 fn fences() -> impl Iterator<Item = FencePreference> {
     let strong = [FencePreference::Cgroup, FencePreference::PidNamespace];
-    strong.into_iter().filter(|fence| super::tree::possible(*fence))
+    strong.into_iter().filter(|fence| super::tree::is_available(*fence))
 }
 
-/// Ignores every signal but KILL, and has a daemon that has left its session.
-fn deaf(tag: &str) -> String {
+/// A script that ignores TERM, INT and HUP, and starts a daemon in another Unix session.
+fn signal_ignoring_script(tag: &str) -> String {
     format!("{}; trap '' TERM INT HUP; while :; do sleep 1; done", super::tree::daemonise(tag))
 }
 
 #[tokio::test]
 async fn p11_a_stopped_shim_is_dead_at_its_deadline_and_its_tree_with_it() {
     for fence in fences() {
-        let place = leased(fence, Duration::ZERO);
+        let fixture = fixture_with_deadline(fence, Duration::ZERO);
         let tag = format!("deadline-{}", fresh_id());
-        let client = place.start(shell(&deaf(&tag), true)).await;
-        until("the daemon runs", || !tagged(&tag).is_empty()).await;
-        let shim = place.identity().pid;
-        // Only now, so that it does not matter how long a start takes here.
-        let deadline = now() + NEAR;
+        let client = fixture.start(shell(&signal_ignoring_script(&tag), true)).await;
+        until("the daemon runs", || !pids_with_tag(&tag).is_empty()).await;
+        let shim = fixture.identity().pid;
+        // Set the deadline only now, so that a slow start cannot use it up.
+        let deadline = now() + TIME_TO_DEADLINE;
         assert_eq!(client.set_lease(ns(deadline), true).await.unwrap().deadline_ns, ns(deadline));
         kill_process(Pid::from_raw(shim).unwrap(), Signal::STOP).unwrap();
-        until("the tree is gone", || tagged(&tag).is_empty()).await;
+        until("the tree is gone", || pids_with_tag(&tag).is_empty()).await;
         let late =
             now().checked_sub(deadline).expect("nothing ends a stopped shim but the kernel, at the deadline");
         eprintln!("deadline_to_dead_{fence:?} {} ms", late.as_millis());
         drop(client);
-        match place.launcher.adopt(&place.dir()).await.unwrap() {
+        match fixture.launcher.adopt(&fixture.dir()).await.unwrap() {
             Adoption::ShimLost(end) => {
                 assert_eq!((end.state(), end.reason.as_str()), (RunnerState::Failed, REASON))
             }
@@ -69,7 +72,7 @@ async fn p11_a_stopped_shim_is_dead_at_its_deadline_and_its_tree_with_it() {
 }
 
 #[tokio::test]
-async fn p11_the_ladder_ends_a_runner_before_the_deadline() {
+async fn p11_the_stop_signals_end_a_runner_before_the_deadline() {
     for (fence, script, wanted) in [
         (
             FencePreference::Auto,
@@ -82,9 +85,9 @@ async fn p11_the_ladder_ends_a_runner_before_the_deadline() {
             (None, Some(9)),
         ),
     ] {
-        let deadline = now() + NEAR;
-        let place = leased(fence, deadline);
-        let client = place.start(shell(&script, false)).await;
+        let deadline = now() + TIME_TO_DEADLINE;
+        let fixture = fixture_with_deadline(fence, deadline);
+        let client = fixture.start(shell(&script, false)).await;
         let end = end(&client).await;
         let exit = end.exit.clone().unwrap();
         assert_eq!((end.state(), end.reason.as_str()), (RunnerState::Terminated, REASON));
@@ -96,15 +99,15 @@ async fn p11_the_ladder_ends_a_runner_before_the_deadline() {
 
 #[tokio::test]
 async fn p11_a_frozen_tree_is_thawed_and_ended() {
-    if !super::tree::possible(FencePreference::Cgroup) {
+    if !super::tree::is_available(FencePreference::Cgroup) {
         return;
     }
-    let place = leased(FencePreference::Cgroup, now() + NEAR);
-    let ready = place.path().join("ready");
+    let fixture = fixture_with_deadline(FencePreference::Cgroup, now() + TIME_TO_DEADLINE);
+    let ready = fixture.path().join("ready");
     let script = format!("trap 'exit 9' INT TERM; : > {}; while :; do sleep 0.1; done", ready.display());
-    let client = place.start(shell(&script, false)).await;
+    let client = fixture.start(shell(&script, false)).await;
     until("the shell listens", || ready.exists()).await;
-    let freeze = place.identity().cgroup.join("cgroup.freeze");
+    let freeze = fixture.identity().cgroup.join("cgroup.freeze");
     if std::fs::write(&freeze, "1").is_err() {
         eprintln!("skipped: {} cannot be written", freeze.display());
         return;
@@ -114,17 +117,17 @@ async fn p11_a_frozen_tree_is_thawed_and_ended() {
 }
 
 #[tokio::test]
-async fn p5_a_later_deadline_is_life_and_no_death_of_the_client_extends_it() {
-    let deadline = now() + NEAR;
-    let place = leased(FencePreference::Auto, deadline);
-    let client = place.start(shell("exec sleep 1000", false)).await;
+async fn p5_a_deadline_can_be_extended_and_still_applies_after_the_client_is_gone() {
+    let deadline = now() + TIME_TO_DEADLINE;
+    let fixture = fixture_with_deadline(FencePreference::Auto, deadline);
+    let client = fixture.start(shell("exec sleep 1000", false)).await;
     // The stop sequence begins one grace period before this, which is still after the first deadline.
     let later = ns(deadline + Duration::from_secs(5));
     assert_eq!(client.set_lease(later, false).await.unwrap().deadline_ns, later);
     assert_eq!(client.set_lease(ns(deadline), false).await.unwrap().deadline_ns, later, "never lowered");
     drop(client);
     // Another connection, as after an agent's restart, finds the same deadline.
-    let Adoption::Live(client) = place.launcher.adopt(&place.dir()).await.unwrap() else {
+    let Adoption::Live(client) = fixture.launcher.adopt(&fixture.dir()).await.unwrap() else {
         panic!("it is dead")
     };
     assert_eq!(client.lease().unwrap().deadline_ns, later);
@@ -133,10 +136,10 @@ async fn p5_a_later_deadline_is_life_and_no_death_of_the_client_extends_it() {
 }
 
 #[tokio::test]
-async fn p13_a_bounding_grant_lowers_and_an_unbounded_one_frees() {
-    let place = Place::new();
-    let client = place.start(shell("exec sleep 1000", false)).await;
-    let soon = ns(now() + NEAR);
+async fn p13_a_bounding_grant_lowers_the_deadline_and_an_unbounded_one_removes_it() {
+    let fixture = Fixture::new();
+    let client = fixture.start(shell("exec sleep 1000", false)).await;
+    let soon = ns(now() + TIME_TO_DEADLINE);
     assert_eq!(client.set_lease(soon, false).await.unwrap().deadline_ns, 0);
     assert_eq!(client.set_lease(soon, true).await.unwrap().deadline_ns, soon);
     assert_eq!(client.set_lease(0, false).await.unwrap().deadline_ns, 0);
@@ -146,19 +149,19 @@ async fn p13_a_bounding_grant_lowers_and_an_unbounded_one_frees() {
 
 #[tokio::test]
 async fn p10_a_start_behind_its_deadline_executes_nothing() {
-    let place = leased(FencePreference::Auto, now() + Duration::from_millis(500));
-    let trace = place.path().join("executed");
+    let fixture = fixture_with_deadline(FencePreference::Auto, now() + Duration::from_millis(500));
+    let trace = fixture.path().join("executed");
     let script = format!("echo yes > {}", trace.display());
-    match place.try_start(shell(&script, false)).await {
+    match fixture.try_start(shell(&script, false)).await {
         Err(StartError::Shim(message)) => assert!(message.contains("deadline"), "{message}"),
         other => panic!("{other:?}"),
     }
     assert!(!trace.exists());
     // Nothing ran, so nothing has ended: the runner may start with a later deadline.
-    let Place { launcher, .. } = &place;
-    let mut spec = place.spec(shell(&script, false));
+    let Fixture { launcher, .. } = &fixture;
+    let mut spec = fixture.spec(shell(&script, false));
     spec.lease.deadline_ns = 0;
-    let client = launcher.start(&place.dir(), spec).await.unwrap();
+    let client = launcher.start(&fixture.dir(), spec).await.unwrap();
     let end = end(&client).await;
     assert!(trace.exists(), "{end:?}");
 }

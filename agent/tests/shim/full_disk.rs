@@ -1,4 +1,5 @@
-//! A full disk costs recorded output, never the runner or its exit.
+//! Tests the shim, the process that supervises one runner, on a full disk. It may drop recorded output, but the runner must keep running
+//! and its exit must be recorded.
 
 use std::process::Command;
 
@@ -8,12 +9,12 @@ use stratavore_proto::v1;
 
 use super::support::*;
 
-/// A small file system of its own; needs root.
-struct Small {
+/// A small tmpfs that a test can fill. Mounting it needs root.
+struct SmallDisk {
     dir: tempfile::TempDir,
 }
 
-impl Small {
+impl SmallDisk {
     fn mount(size: &str) -> Option<Self> {
         let dir = tempfile::tempdir().unwrap();
         let options = format!("size={size}");
@@ -27,7 +28,7 @@ impl Small {
     }
 }
 
-impl Drop for Small {
+impl Drop for SmallDisk {
     fn drop(&mut self) {
         let unmounted = Command::new("umount").arg("-l").arg(self.dir.path()).status();
         assert!(unmounted.is_ok_and(|status| status.success()));
@@ -36,10 +37,10 @@ impl Drop for Small {
 
 #[tokio::test]
 async fn a_full_disk_drops_output_but_not_the_end() {
-    let Some(small) = Small::mount("3m") else { return };
-    let place = Place::at(tempfile::tempdir_in(small.dir.path()).unwrap());
+    let Some(small) = SmallDisk::mount("3m") else { return };
+    let fixture = Fixture::at(tempfile::tempdir_in(small.dir.path()).unwrap());
     let script = "stty -opost; head -c 16000000 /dev/zero | tr '\\0' x; echo; echo the end; exit 5";
-    let client = place.start(shell(script, true)).await;
+    let client = fixture.start(shell(script, true)).await;
     let ended = end(&client).await;
     assert_eq!(ended.exit.as_ref().unwrap().code, Some(5));
     assert!(ended.log_end > 16_000_000, "every byte counts, recorded or not");
@@ -49,15 +50,15 @@ async fn a_full_disk_drops_output_but_not_the_end() {
     );
     client.reap().await.unwrap();
     drop(client);
-    let record = exit::read(&place.dir()).unwrap().unwrap();
+    let record = exit::read(&fixture.dir()).unwrap().unwrap();
     assert!(record.dropped_bytes > 10_000_000, "{}", record.dropped_bytes);
-    let mut adopted = place.launcher.adopt(&place.dir()).await;
+    let mut adopted = fixture.launcher.adopt(&fixture.dir()).await;
     while matches!(adopted, Ok(Adoption::Live(_))) {
-        adopted = place.launcher.adopt(&place.dir()).await;
+        adopted = fixture.launcher.adopt(&fixture.dir()).await;
     }
     assert!(matches!(adopted, Ok(Adoption::Exited(_))), "{adopted:?}");
     let (mut recorded, mut dropped) = (0, 0);
-    let mut chunks = read_logs(&place.dir(), v1::ReadLogsRequest::default(), None);
+    let mut chunks = read_logs(&fixture.dir(), v1::ReadLogsRequest::default(), None);
     while let Some(chunk) = within(chunks.recv()).await {
         let chunk = chunk.unwrap();
         recorded += chunk.data.len() as u64;
@@ -68,13 +69,13 @@ async fn a_full_disk_drops_output_but_not_the_end() {
 }
 
 #[tokio::test]
-async fn recording_goes_on_when_there_is_room_again() {
-    let Some(small) = Small::mount("2m") else { return };
-    let place = Place::at(tempfile::tempdir_in(small.dir.path()).unwrap());
+async fn recording_resumes_when_disk_space_is_freed() {
+    let Some(small) = SmallDisk::mount("2m") else { return };
+    let fixture = Fixture::at(tempfile::tempdir_in(small.dir.path()).unwrap());
     let ballast = small.dir.path().join("ballast");
     std::fs::write(&ballast, vec![0; 200_000]).unwrap();
     let script = "stty -opost -echo; head -c 4000000 /dev/zero | tr '\\0' x; echo; echo full; read go; echo recorded again";
-    let client = place.start(shell(script, true)).await;
+    let client = fixture.start(shell(script, true)).await;
     within(async {
         while !client.screen().await.unwrap().rows.iter().any(|row| row.ends_with("full")) {
             tokio::task::yield_now().await;

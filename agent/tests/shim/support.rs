@@ -1,4 +1,6 @@
-//! Test support: a directory for one runner, and waiting on conditions instead of fixed sleeps.
+//! Fixtures for testing the shim, the process that supervises one runner and owns its terminal: a directory for one runner, a viewer (a
+//! client attached to the terminal), and functions that wait for conditions. A runner's fence is the mechanism that kills its whole process
+//! tree.
 
 use std::future::Future;
 use std::path::{Path, PathBuf};
@@ -10,19 +12,19 @@ use stratavore_agent::shim::fence::descendants;
 use stratavore_agent::shim::identity::Identity;
 use stratavore_agent::shim::wire::Lease;
 use stratavore_proto::v1;
-use stratavore_proto::v1::attach_request::Message as Ask;
-use stratavore_proto::v1::attach_response::Message as Tell;
+use stratavore_proto::v1::attach_request::Message as RequestMessage;
+use stratavore_proto::v1::attach_response::Message as ResponseMessage;
 
-/// Everything here takes milliseconds; under the worst load, less than this.
+/// The limit for every wait. Most take milliseconds, and none takes this long even under heavy load.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// All tests share one place in the cgroup hierarchies; runner ids tell their leaves apart.
+/// The name of the parent cgroup that all tests share. Each runner gets its own cgroup below it.
 pub(crate) const SCOPE: &str = "shimtest";
 
 static NEXT: AtomicU64 = AtomicU64::new(0);
 
-/// A directory for one epoch, its sockets and its launcher. Kills remaining processes when dropped.
-pub(crate) struct Place {
+/// The directory, sockets and launcher for one start of a runner. Dropping it kills the remaining processes.
+pub(crate) struct Fixture {
     root: tempfile::TempDir,
     pub(crate) dir: PathBuf,
     pub(crate) launcher: Launcher,
@@ -32,7 +34,7 @@ pub(crate) struct Place {
     pub(crate) kill_grace: Duration,
 }
 
-impl Place {
+impl Fixture {
     pub(crate) fn new() -> Self {
         Self::at(tempfile::tempdir().unwrap())
     }
@@ -53,13 +55,13 @@ impl Place {
     }
 
     pub(crate) fn with_fence(fence: FencePreference) -> Self {
-        let mut place = Self::new();
-        place.fence = fence;
-        place
+        let mut fixture = Self::new();
+        fixture.fence = fence;
+        fixture
     }
 
-    /// Waits for the runner's second socket, which only a long-lived runner gets.
-    pub(crate) async fn has_lasted(&self) {
+    /// Waits for the fallback socket in the runner's directory, which a shim creates only after it has run for a while.
+    pub(crate) async fn wait_for_second_socket(&self) {
         until("its second socket", || self.dir().join("sock").exists()).await;
     }
 
@@ -96,7 +98,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for Fixture {
     fn drop(&mut self) {
         let Ok(Some(identity)) = Identity::read(&self.dir()) else { return };
         for _ in 0..50 {
@@ -115,7 +117,7 @@ impl Drop for Place {
     }
 }
 
-/// The real binary; another place can be named for users who may not read the target directory.
+/// The path of the real binary. `STRATAVORE_TEST_AGENT` overrides it, for users who may not read the target directory.
 pub(crate) fn program() -> PathBuf {
     std::env::var_os("STRATAVORE_TEST_AGENT")
         .map_or_else(|| env!("CARGO_BIN_EXE_stratavore-agent").into(), PathBuf::from)
@@ -148,7 +150,7 @@ pub(crate) fn command(argv: &[&str], tty: bool) -> v1::RunnerStart {
     }
 }
 
-/// Waits until the runner has ended; its last observation.
+/// Waits until the runner has ended, and returns the last report of its state.
 pub(crate) async fn end(client: &Client) -> v1::Observation {
     let mut watch = client.watch();
     let over = |seen: &v1::Observation| {
@@ -171,7 +173,7 @@ pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 /// Living processes that have `tag` among their arguments, found from outside.
-pub(crate) fn tagged(tag: &str) -> Vec<i32> {
+pub(crate) fn pids_with_tag(tag: &str) -> Vec<i32> {
     let has = |pid: &i32| {
         let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         line.split(|byte| *byte == 0).any(|word| word == tag.as_bytes())
@@ -192,10 +194,10 @@ pub(crate) struct Viewer {
     pub(crate) screen: Vec<u8>,
     pub(crate) stderr: Vec<u8>,
     pub(crate) driver: Option<v1::AttachDriver>,
-    /// How much of the viewer's counted input the runner has received.
+    /// How many bytes of the viewer's numbered input the runner has received.
     pub(crate) taken: Option<u64>,
     pub(crate) exit: Option<v1::Exit>,
-    /// Offsets that did not continue where the last piece ended.
+    /// How many pieces of output did not begin where the previous piece ended.
     pub(crate) jumps: usize,
 }
 
@@ -211,7 +213,7 @@ impl Viewer {
     ) -> Result<Self, stratavore_agent::runner::ClientError> {
         let mut attachment = within(client.attach(open, name)).await?;
         let ready = match within(attachment.responses.recv()).await.and_then(|response| response.message) {
-            Some(Tell::Ready(ready)) => ready,
+            Some(ResponseMessage::Ready(ready)) => ready,
             other => panic!("{other:?} instead of ready"),
         };
         let (output, screen, stderr) = (Vec::new(), Vec::new(), Vec::new());
@@ -238,7 +240,7 @@ impl Viewer {
     }
 
     /// Processes the messages that have already arrived.
-    pub(crate) fn step_what_is_there(&mut self) {
+    pub(crate) fn process_pending(&mut self) {
         while let Ok(response) = self.attachment.responses.try_recv() {
             self.take(response);
         }
@@ -246,23 +248,23 @@ impl Viewer {
 
     fn take(&mut self, response: v1::AttachResponse) {
         match response.message {
-            Some(Tell::Output(output)) => {
+            Some(ResponseMessage::Output(output)) => {
                 self.jumps += usize::from(self.next.is_some_and(|next| next != output.offset));
                 self.next = Some(output.offset + output.data.len() as u64);
                 let kept = if output.stderr { &mut self.stderr } else { &mut self.output };
                 kept.extend_from_slice(&output.data);
             }
-            Some(Tell::Snapshot(snapshot)) => {
+            Some(ResponseMessage::Snapshot(snapshot)) => {
                 self.snapshots += 1;
                 self.next = Some(snapshot.offset);
                 self.screen = snapshot.data.to_vec();
                 self.output.clear();
             }
-            Some(Tell::Driver(driver)) => self.driver = Some(driver),
-            Some(Tell::Query(query)) => panic!("{query:?} goes to a viewer that does not answer"),
-            Some(Tell::Taken(taken)) => self.taken = Some(taken.offset),
-            Some(Tell::Exit(exit)) => self.exit = exit.exit,
-            Some(Tell::Ready(_)) | None => {}
+            Some(ResponseMessage::Driver(driver)) => self.driver = Some(driver),
+            Some(ResponseMessage::Query(query)) => panic!("{query:?} goes to a viewer that does not answer"),
+            Some(ResponseMessage::Taken(taken)) => self.taken = Some(taken.offset),
+            Some(ResponseMessage::Exit(exit)) => self.exit = exit.exit,
+            Some(ResponseMessage::Ready(_)) | None => {}
         }
     }
 
@@ -299,7 +301,7 @@ impl Viewer {
         String::from_utf8_lossy(&self.output).into_owned()
     }
 
-    pub(crate) async fn send(&self, message: Ask) {
+    pub(crate) async fn send(&self, message: RequestMessage) {
         within(self.attachment.requests.send(v1::AttachRequest { message: Some(message) })).await.unwrap();
     }
 
@@ -309,24 +311,26 @@ impl Viewer {
     }
 
     pub(crate) async fn type_in(&self, text: &str) {
-        self.send(Ask::Input(text.as_bytes().to_vec().into())).await;
+        self.send(RequestMessage::Input(text.as_bytes().to_vec().into())).await;
     }
 }
 
+/// Attach options for a viewer that wants to type and has a terminal of this size.
 pub(crate) fn sized(rows: u32, cols: u32) -> v1::AttachOpen {
     v1::AttachOpen { size: Some(v1::WindowSize { rows, cols }), ..Default::default() }
 }
 
-/// A viewer whose input is counted.
-pub(crate) fn typist(id: &str, steal: bool) -> v1::AttachOpen {
+/// Attach options for a viewer that numbers its input under `id`, so that the shim delivers each byte exactly once.
+pub(crate) fn counted_input(id: &str, steal: bool) -> v1::AttachOpen {
     v1::AttachOpen { input_id: id.to_owned(), steal, ..sized(24, 80) }
 }
 
+/// Attach options for a viewer that only watches.
 pub(crate) fn observing() -> v1::AttachOpen {
     v1::AttachOpen { observe: true, ..Default::default() }
 }
 
-/// A viewer of bytes from an offset on.
+/// Attach options for an observer that gets raw output from `offset` on, without a screen snapshot.
 pub(crate) fn raw_from(offset: u64) -> v1::AttachOpen {
     v1::AttachOpen { observe: true, raw: true, from_offset: Some(offset), ..Default::default() }
 }

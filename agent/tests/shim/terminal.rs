@@ -1,7 +1,8 @@
-//! Tests of the terminal as programs see it: size, query replies, and the same screen for viewers that attach later.
+//! Tests the terminal that the shim, a runner's supervising process, provides: its size, its replies to queries, and that a viewer (an
+//! attached client) gets the same screen whenever it attaches. The driver is the one viewer that may type.
 
 use stratavore_proto::v1;
-use stratavore_proto::v1::attach_request::Message as Ask;
+use stratavore_proto::v1::attach_request::Message as RequestMessage;
 
 use super::support::*;
 
@@ -16,14 +17,14 @@ fn grid(bytes: &[&[u8]], rows: u16, cols: u16) -> vt100::Parser {
 
 #[tokio::test]
 async fn the_driver_sets_the_size_and_it_stays() {
-    let place = Place::new();
+    let fixture = Fixture::new();
     let client =
-        place.start(shell("trap 'stty size' WINCH; stty size; while :; do sleep 0.02; done", true)).await;
+        fixture.start(shell("trap 'stty size' WINCH; stty size; while :; do sleep 0.02; done", true)).await;
     let mut viewer = Viewer::open(&client, raw_from(0)).await;
     viewer.until_text("40 120").await;
     let driver = Viewer::open(&client, sized(33, 77)).await;
     viewer.until_text("33 77").await;
-    driver.send(Ask::Resize(v1::WindowSize { rows: 20, cols: 50 })).await;
+    driver.send(RequestMessage::Resize(v1::WindowSize { rows: 20, cols: 50 })).await;
     viewer.until_text("20 50").await;
     drop(driver);
     viewer
@@ -35,11 +36,11 @@ async fn the_driver_sets_the_size_and_it_stays() {
 }
 
 #[tokio::test]
-async fn questions_are_answered_with_nobody_attached() {
-    let place = Place::new();
+async fn terminal_queries_are_answered_with_nobody_attached() {
+    let fixture = Fixture::new();
     // Asks for the device attributes, a colour and the cursor, and shows the answers without their escapes.
     let script = "stty raw -echo; printf '\\033[c\\033]11;?\\007\\033[6n'; dd bs=1 count=39 2>/dev/null | tr '\\033\\007' 'EB'; stty sane; echo; echo over";
-    let client = place.start(shell(script, true)).await;
+    let client = fixture.start(shell(script, true)).await;
     let mut viewer = Viewer::open(&client, raw_from(0)).await;
     viewer.until_text("over").await;
     let text = viewer.text();
@@ -50,10 +51,10 @@ async fn questions_are_answered_with_nobody_attached() {
 
 #[tokio::test]
 async fn a_late_viewer_sees_what_an_early_one_sees() {
-    let place = Place::new();
+    let fixture = Fixture::new();
     let script = "printf '\\033[?1049h\\033[?2004h\\033[2J\\033[5;10H\\033[1;31mred\\033[m\\033[10;3Hplain \\342\\224\\200'; \
         printf '\\033[3;8r\\033[8;1Hscroll\\n\\n\\033[?25l\\033[12;1H'; read x; printf 'after'; read y";
-    let client = place.start(shell(script, true)).await;
+    let client = fixture.start(shell(script, true)).await;
     let mut early = Viewer::open(&client, raw_from(0)).await;
     early.until("all of it", |viewer| viewer.text().contains("[12;1H")).await;
     let mut late = Viewer::open(&client, sized(40, 120)).await;
@@ -86,8 +87,8 @@ async fn full_screen_programs_redraw_at_another_size() {
             eprintln!("skipped: no {} here", argv[0]);
             continue;
         }
-        let place = Place::new();
-        let client = place.start(command(argv, true)).await;
+        let fixture = Fixture::new();
+        let client = fixture.start(command(argv, true)).await;
         let mut first = Viewer::open(&client, sized(24, 80)).await;
         first
             .until(sign, |viewer| {
@@ -123,9 +124,9 @@ async fn full_screen_programs_redraw_at_another_size() {
 }
 
 #[tokio::test]
-async fn a_program_that_reopens_its_terminal_is_heard() {
-    let place = Place::new();
-    let client = place
+async fn output_to_a_reopened_terminal_is_captured() {
+    let fixture = Fixture::new();
+    let client = fixture
         .start(shell("exec </dev/null >/dev/null 2>&1; sleep 0.1; echo back >/dev/tty; exit 4", true))
         .await;
     let mut viewer = Viewer::open(&client, raw_from(0)).await;
@@ -134,10 +135,10 @@ async fn a_program_that_reopens_its_terminal_is_heard() {
 }
 
 #[tokio::test]
-async fn the_last_words_of_a_program_are_never_cut() {
+async fn the_last_output_of_a_program_is_never_truncated() {
     for _ in 0..20 {
-        let place = Place::new();
-        let client = place.start(shell("stty -opost; seq 1 3000; exit 0", true)).await;
+        let fixture = Fixture::new();
+        let client = fixture.start(shell("stty -opost; seq 1 3000; exit 0", true)).await;
         let mut viewer = Viewer::open(&client, raw_from(0)).await;
         viewer.until_exit().await;
         assert!(viewer.text().ends_with("2999\n3000\n"), "{:?}", viewer.text().lines().last());

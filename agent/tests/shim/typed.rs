@@ -1,5 +1,8 @@
 //! Tests that typed text arrives exactly once despite failures, and that a program that does not read applies backpressure to the
 //! sender.
+//!
+//! The shim is the process that owns a runner's terminal. A viewer is a client attached to it, and the driver is the one viewer that may
+//! type. `taken` is the number of input bytes that the shim has confirmed.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,29 +10,29 @@ use std::time::Duration;
 use stratavore_agent::runner::{Client, ClientError};
 use stratavore_proto::typed::Typing;
 use stratavore_proto::v1;
-use stratavore_proto::v1::attach_request::Message as Ask;
+use stratavore_proto::v1::attach_request::Message as RequestMessage;
 
 use super::support::*;
 
-/// Input that the shim keeps for a program that does not read, and what the terminal itself holds: far below what is typed.
-const HELD_MAX: u64 = 256 * 1024;
+/// An upper bound for the input that the shim and the terminal buffer for a program that does not read. The test types far more.
+const BUFFERED_MAX: u64 = 256 * 1024;
 
-/// Numbered lines: what is lost, doubled or out of order shows.
+/// Numbered lines, which reveal lost, duplicated or reordered input.
 fn lines(count: usize) -> String {
     (0..count).map(|line| format!("line {line}\n")).collect()
 }
 
-/// A program that writes to a file what is typed, once the file `go` is there.
-async fn copying(place: &Place, waits: bool) -> (Client, PathBuf) {
-    let (file, go) = (place.path().join("typed.txt"), place.path().join("go"));
+/// Starts a program that copies its input to a file. With `waits`, it begins reading only when the file `go` exists.
+async fn start_copying(fixture: &Fixture, waits: bool) -> (Client, PathBuf) {
+    let (file, go) = (fixture.path().join("typed.txt"), fixture.path().join("go"));
     let wait =
         if waits { format!("while [ ! -e {} ]; do sleep 0.02; done;", go.display()) } else { String::new() };
     let script = format!("stty -echo; {wait} cat > {}", file.display());
-    (place.start(shell(&script, true)).await, file)
+    (fixture.start(shell(&script, true)).await, file)
 }
 
-/// Ends the program, and compares what it got.
-async fn compare(client: &Client, file: &Path, typed: &str) {
+/// Ends the program with Ctrl-D, and asserts that it received exactly `typed`.
+async fn finish_and_compare(client: &Client, file: &Path, typed: &str) {
     // It may still be reading what was typed before.
     while let Err(refused) = client.input(b"\x04".to_vec(), true, "test").await {
         assert!(matches!(&refused, ClientError::Refused { code, .. } if code == "input_full"), "{refused:?}");
@@ -43,14 +46,14 @@ async fn compare(client: &Client, file: &Path, typed: &str) {
 
 #[tokio::test]
 async fn typed_text_arrives_once_over_connections_that_break() {
-    let place = Place::new();
-    let (client, file) = copying(&place, false).await;
+    let fixture = Fixture::new();
+    let (client, file) = start_copying(&fixture, false).await;
     let text = lines(60_000);
     let mut typing = Typing::new("me".to_owned());
     typing.push(text.as_bytes());
     let mut connections = 0;
     while typing.waiting() > 0 {
-        let mut viewer = Viewer::open(&client, typist("me", connections > 0)).await;
+        let mut viewer = Viewer::open(&client, counted_input("me", connections > 0)).await;
         assert_eq!(typing.opened(viewer.ready.taken), 0);
         assert!(viewer.ready.driver);
         // Each connection breaks with different data in flight.
@@ -66,76 +69,77 @@ async fn typed_text_arrives_once_over_connections_that_break() {
         connections += 1;
     }
     assert!(connections > 10, "{connections} connections");
-    compare(&client, &file, &text).await;
+    finish_and_compare(&client, &file, &text).await;
 }
 
 #[tokio::test]
 async fn a_program_that_does_not_read_holds_the_typist_back_and_loses_nothing() {
-    let place = Place::new();
-    let (client, file) = copying(&place, true).await;
-    // A terminal hands over 4 KiB at a time, and for each piece three processes wait for their turn.
+    let fixture = Fixture::new();
+    let (client, file) = start_copying(&fixture, true).await;
+    // Not more lines than this: a terminal passes on 4 KiB at a time, and each piece needs three processes to be scheduled.
     let text = lines(60_000);
-    let mut viewer = Viewer::open(&client, typist("me", false)).await;
+    let mut viewer = Viewer::open(&client, counted_input("me", false)).await;
     let (requests, typed) = (viewer.requests(), text.clone());
-    // One that sends everything at once.
-    let typist = tokio::spawn(async move {
+    // This sender writes everything at once, without waiting for confirmations.
+    let sender = tokio::spawn(async move {
         let mut offset = 0;
         for piece in typed.as_bytes().chunks(1_000) {
-            let message = Some(Ask::Typed(v1::AttachTyped { offset, data: piece.to_vec().into() }));
+            let message =
+                Some(RequestMessage::Typed(v1::AttachTyped { offset, data: piece.to_vec().into() }));
             requests.send(v1::AttachRequest { message }).await.unwrap();
             offset += piece.len() as u64;
         }
     });
     viewer.until("the first is taken", |viewer| viewer.taken > Some(0)).await;
-    // Whatever the shim would still read, it reads in these turns of its loop.
+    // Each screen request runs the shim's event loop. After 200 without progress, the shim has stopped reading input.
     let mut turns = 0;
     while turns < 200 {
         client.screen().await.unwrap();
         let before = viewer.taken;
-        viewer.step_what_is_there();
+        viewer.process_pending();
         turns = if viewer.taken == before { turns + 1 } else { 0 };
     }
-    assert!(viewer.taken < Some(HELD_MAX), "{:?} of {} bytes", viewer.taken, text.len());
-    assert!(!typist.is_finished());
-    std::fs::write(place.path().join("go"), "").unwrap();
+    assert!(viewer.taken < Some(BUFFERED_MAX), "{:?} of {} bytes", viewer.taken, text.len());
+    assert!(!sender.is_finished());
+    std::fs::write(fixture.path().join("go"), "").unwrap();
     viewer.until("all of it is taken", |viewer| viewer.taken == Some(text.len() as u64)).await;
-    typist.await.unwrap();
-    compare(&client, &file, &text).await;
+    sender.await.unwrap();
+    finish_and_compare(&client, &file, &text).await;
 }
 
 #[tokio::test]
-async fn whoever_comes_back_takes_the_keyboard_from_nobody_who_came_since() {
-    let place = Place::new();
-    let client = place.start(shell("stty -echo; while read line; do echo said:$line; done", true)).await;
-    let anna = Viewer::try_open(&client, typist("anna", false), "anna").await.unwrap();
-    let mut bert = Viewer::try_open(&client, typist("bert", true), "bert").await.unwrap();
+async fn a_reconnecting_viewer_does_not_displace_a_newer_driver() {
+    let fixture = Fixture::new();
+    let client = fixture.start(shell("stty -echo; while read line; do echo said:$line; done", true)).await;
+    let anna = Viewer::try_open(&client, counted_input("anna", false), "anna").await.unwrap();
+    let mut bert = Viewer::try_open(&client, counted_input("bert", true), "bert").await.unwrap();
     // This user's old connection is still open, as one through a dead node would be.
-    let mut again = Viewer::try_open(&client, typist("anna", true), "anna").await.unwrap();
+    let mut again = Viewer::try_open(&client, counted_input("anna", true), "anna").await.unwrap();
     assert_eq!((again.ready.driver, again.ready.driver_name.as_str()), (false, "bert"));
     let stray = v1::AttachTyped { offset: 0, data: "anna\n".into() };
-    again.send(Ask::Typed(stray.clone())).await;
-    anna.send(Ask::Typed(stray)).await;
-    bert.send(Ask::Typed(v1::AttachTyped { offset: 0, data: "bert\n".into() })).await;
+    again.send(RequestMessage::Typed(stray.clone())).await;
+    anna.send(RequestMessage::Typed(stray)).await;
+    bert.send(RequestMessage::Typed(v1::AttachTyped { offset: 0, data: "bert\n".into() })).await;
     bert.until_text("said:bert").await;
     again.until_text("said:bert").await;
     assert!(!again.text().contains("said:anna"));
     assert_eq!(again.taken, Some(0));
     // The user's own old connection does not block this.
-    let back = Viewer::try_open(&client, typist("bert", false), "bert").await.unwrap();
+    let back = Viewer::try_open(&client, counted_input("bert", false), "bert").await.unwrap();
     assert_eq!((back.ready.driver, back.ready.taken), (true, Some(5)));
 }
 
 #[tokio::test]
 async fn what_is_sent_again_under_its_request_id_is_typed_once() {
-    let place = Place::new();
-    let (client, file) = copying(&place, false).await;
+    let fixture = Fixture::new();
+    let (client, file) = start_copying(&fixture, false).await;
     for _ in 0..3 {
         assert_eq!(client.input_once(b"one\n".to_vec(), false, "script", "1").await.unwrap(), Some(4));
         assert_eq!(client.input_once(b"two\n".to_vec(), false, "script", "2").await.unwrap(), Some(4));
     }
     assert_eq!(client.input_once(Vec::new(), false, "script", "3").await.unwrap(), Some(0));
     assert_eq!(client.input_once(b"one\n".to_vec(), false, "script", "3").await.unwrap(), Some(4));
-    compare(&client, &file, "one\ntwo\none\n").await;
+    finish_and_compare(&client, &file, "one\ntwo\none\n").await;
     // The result can still be queried after the program has ended, possibly because of this very input.
     assert_eq!(client.input_once(b"two\n".to_vec(), false, "script", "2").await.unwrap(), Some(4));
     match client.input_once(b"late\n".to_vec(), false, "script", "4").await {

@@ -1,16 +1,18 @@
-//! Tests that shims are forked from a zygote and keep running without it.
+//! Tests the zygote, a helper process of the agent that forks a shim (a runner's supervising process) for each start. Shims must keep
+//! running without it. A "fenced" runner is one whose processes are killed when its shim dies; the shim's parent, the guardian, sees to
+//! that.
 
 use std::time::Instant;
 
 use rustix::process::{Pid, Signal, kill_process};
 use stratavore_agent::shim::fence::descendants::{Stat, all};
 
-use crate::support::{Place, end, shell, until};
+use crate::support::{Fixture, end, shell, until};
 
-/// The zygote of a place: a child of this process with the place's directory in its command line. A fork of it looks
-/// the same until it has read its order.
-fn zygote(place: &Place) -> Option<i32> {
-    let root = place.path().to_string_lossy().into_owned();
+/// Finds the fixture's zygote: a child of this process with the fixture's directory in its command line. The parent is checked because a
+/// new fork of the zygote has the same command line at first.
+fn zygote(fixture: &Fixture) -> Option<i32> {
+    let root = fixture.path().to_string_lossy().into_owned();
     all().into_iter().find(|pid| {
         let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         let line = String::from_utf8_lossy(&line).into_owned();
@@ -29,18 +31,18 @@ fn kill(pid: i32) {
     kill_process(Pid::from_raw(pid).unwrap(), Signal::KILL).unwrap();
 }
 
-fn lives(pid: i32) -> bool {
+fn is_alive(pid: i32) -> bool {
     Stat::read(pid).is_some_and(|stat| stat.alive())
 }
 
 #[tokio::test]
-async fn a_shim_is_forked_and_shows_whose_it_is() {
-    let place = Place::new();
-    let client = place.start(shell("exec sleep 1000", true)).await;
-    let shim = place.identity().pid;
-    assert_eq!(command_line(shim), format!("stratavore-shim\0shim\0{}-1.42", place.runner));
+async fn a_shim_is_forked_and_names_its_runner_in_its_command_line() {
+    let fixture = Fixture::new();
+    let client = fixture.start(shell("exec sleep 1000", true)).await;
+    let shim = fixture.identity().pid;
+    assert_eq!(command_line(shim), format!("stratavore-shim\0shim\0{}-1.42", fixture.runner));
     let mut parent = shim;
-    let zygote = zygote(&place).expect("a zygote");
+    let zygote = zygote(&fixture).expect("a zygote");
     while parent > 1 && parent != zygote {
         parent = Stat::read(parent).unwrap().parent;
     }
@@ -50,10 +52,10 @@ async fn a_shim_is_forked_and_shows_whose_it_is() {
 }
 
 #[tokio::test]
-async fn who_ends_the_agent_by_name_ends_no_runner() {
-    let place = Place::new();
-    let client = place.start(shell("exec sleep 1000", true)).await;
-    let identity = place.identity();
+async fn searching_for_the_agent_by_name_finds_no_shim() {
+    let fixture = Fixture::new();
+    let client = fixture.start(shell("exec sleep 1000", true)).await;
+    let identity = fixture.identity();
     let found = |program: &str, arguments: &[&str]| {
         let output = std::process::Command::new(program).args(arguments).output().unwrap();
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -74,18 +76,18 @@ async fn who_ends_the_agent_by_name_ends_no_runner() {
 
 #[tokio::test]
 async fn p11_a_runner_outlives_its_zygote_and_stays_fenced() {
-    let place = Place::new();
-    let client = place.start(shell("exec sleep 1000", true)).await;
-    let (shim, child) = (place.identity().pid, place.identity().child);
-    let zygote = zygote(&place).expect("a zygote");
+    let fixture = Fixture::new();
+    let client = fixture.start(shell("exec sleep 1000", true)).await;
+    let (shim, child) = (fixture.identity().pid, fixture.identity().child);
+    let zygote = zygote(&fixture).expect("a zygote");
     kill(zygote);
-    until("the zygote is gone", || !lives(zygote)).await;
-    assert!(lives(shim) && lives(child));
+    until("the zygote is gone", || !is_alive(zygote)).await;
+    assert!(is_alive(shim) && is_alive(child));
     assert_eq!(client.observation().state(), stratavore_proto::v1::RunnerState::Running);
-    let fenced = place.identity().fence != "weak";
+    let fenced = fixture.identity().fence != "weak";
     if fenced {
         kill(shim);
-        until("the tree is gone", || !lives(child)).await;
+        until("the tree is gone", || !is_alive(child)).await;
     } else {
         client.stop(true, "").await.unwrap();
         end(&client).await;
@@ -93,19 +95,19 @@ async fn p11_a_runner_outlives_its_zygote_and_stays_fenced() {
 }
 
 #[tokio::test]
-async fn a_dead_zygote_is_replaced_and_a_missing_one_is_done_without() {
-    let place = Place::new();
-    place.launcher.warm_up().await;
-    until("there is a zygote", || zygote(&place).is_some()).await;
-    let first = zygote(&place).expect("a zygote");
+async fn a_dead_zygote_is_replaced_and_runners_start_without_one() {
+    let fixture = Fixture::new();
+    fixture.launcher.warm_up().await;
+    until("there is a zygote", || zygote(&fixture).is_some()).await;
+    let first = zygote(&fixture).expect("a zygote");
     kill(first);
-    until("the zygote is gone", || !lives(first)).await;
-    let client = place.start(shell("exit 7", true)).await;
+    until("the zygote is gone", || !is_alive(first)).await;
+    let client = fixture.start(shell("exit 7", true)).await;
     assert_eq!(end(&client).await.exit.unwrap().code, Some(7));
-    assert!(zygote(&place).is_some_and(|second| second != first));
+    assert!(zygote(&fixture).is_some_and(|second| second != first));
     client.reap().await.unwrap();
 
-    let other = Place::new();
+    let other = Fixture::new();
     // A socket cannot be bound at the path of a directory.
     std::fs::create_dir(other.path().join("s/zygote.sock")).unwrap();
     let client = other.start(shell("exit 8", true)).await;
@@ -116,12 +118,12 @@ async fn a_dead_zygote_is_replaced_and_a_missing_one_is_done_without() {
 
 #[tokio::test]
 async fn the_zygote_ends_with_its_agent() {
-    let place = Place::new();
-    place.launcher.warm_up().await;
-    until("there is a zygote", || zygote(&place).is_some()).await;
-    let zygote = zygote(&place).expect("a zygote");
+    let fixture = Fixture::new();
+    fixture.launcher.warm_up().await;
+    until("there is a zygote", || zygote(&fixture).is_some()).await;
+    let zygote = zygote(&fixture).expect("a zygote");
     let begun = Instant::now();
-    drop(place);
-    until("the zygote is gone", || !lives(zygote)).await;
+    drop(fixture);
+    until("the zygote is gone", || !is_alive(zygote)).await;
     assert!(begun.elapsed().as_secs() < 30);
 }

@@ -1,4 +1,5 @@
-//! Server-side admission of clients: checks the chain, the cluster, the kind of identity, and then the registry.
+//! Decides during the TLS handshake whether a node admits a client. It checks the certificate chain, the cluster and the kind of identity,
+//! and then asks the registry, which is the cluster's replicated list of admitted keys.
 
 use std::fmt;
 use std::sync::Arc;
@@ -21,19 +22,20 @@ use crate::validity::Validity;
 pub enum KeyStatus {
     /// This key is registered for this identity.
     Admit,
-    /// The key was registered and has been removed. The client is told (alert 44), because a removed agent stops its runners (P18).
+    /// The key was registered and has been removed. The client receives TLS alert 44, because a removed agent must stop its runners (rule
+    /// P18 in docs/protocol.md).
     Revoked,
-    /// The key is unknown here, which may only mean that this node lags behind (alert 49).
+    /// The key is unknown here, perhaps only because this node's state is behind. The client receives TLS alert 49.
     Unknown,
 }
 
-/// Called in every handshake, on the handshake's thread: must answer from memory.
+/// The registry. It is called on the thread of every handshake, so it must answer from memory.
 pub trait Admission: Send + Sync {
     /// May the holder of the key `spki` act as `identity`? The chain has been verified before.
     fn admit(&self, identity: &Identity, spki: &SpkiHash) -> KeyStatus;
 }
 
-/// Which identities a port is for.
+/// Says whether a port accepts this kind of identity (node, host or user).
 pub(super) type Kinds = fn(&Identity) -> bool;
 
 pub(super) struct AdmittedClients {
@@ -55,7 +57,7 @@ impl AdmittedClients {
         Self { is_mandatory: false, ..self }
     }
 
-    fn judge(&self, certificate: &CertificateDer<'_>) -> Result<(), CertificateError> {
+    fn check_client(&self, certificate: &CertificateDer<'_>) -> Result<(), CertificateError> {
         let peer = Peer::of_certificate(certificate).map_err(|_| CertificateError::BadEncoding)?;
         if peer.identity.cluster() != self.cluster {
             return Err(CertificateError::UnknownIssuer);
@@ -94,9 +96,9 @@ impl ClientCertVerifier for AdmittedClients {
     ) -> Result<ClientCertVerified, rustls::Error> {
         let at =
             Validity::of_certificate(end_entity).map_err(|_| CertificateError::BadEncoding)?.nearest(now);
-        // Our CA issues leaves only, so what a peer sends beside its own certificate is not looked at.
+        // Our CA issues no intermediate CAs, so any further certificates from the peer are ignored.
         let verified = self.chain.verify_client_cert(end_entity, &[], at)?;
-        self.judge(end_entity)?;
+        self.check_client(end_entity)?;
         Ok(verified)
     }
 

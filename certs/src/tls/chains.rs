@@ -1,5 +1,6 @@
-//! The certificates to present: one key, certified by each CA that the cluster has had. In a TLS 1.3 handshake both ends name the CAs
-//! they trust, and each presents the certificate from the newest CA that the other end names.
+//! Chooses the certificate chain to present in a handshake. A cluster replaces its CA when a node is removed, so a node holds one
+//! certificate for its key from each CA that the cluster has had. In a TLS 1.3 handshake both ends name the CAs they trust, and each
+//! presents the certificate from the newest CA that the other end names.
 
 use std::sync::Arc;
 
@@ -19,12 +20,13 @@ pub(super) struct Chains(Vec<Chain>);
 
 #[derive(Debug)]
 struct Chain {
+    /// The name of the CA that issued the certificate.
     issuer: Vec<u8>,
-    shown: Arc<CertifiedKey>,
+    certified_key: Arc<CertifiedKey>,
 }
 
 impl Chains {
-    /// Of a caller.
+    /// A client's chains, each of which is just its certificate.
     pub(super) fn of_client(own: &Credentials) -> Result<Arc<Self>, Error> {
         Self::of(own, |one| vec![one.certificate_der().clone()])
     }
@@ -45,20 +47,20 @@ impl Chains {
         chain: impl Fn(&Credentials) -> Vec<CertificateDer<'static>>,
     ) -> Result<Arc<Self>, Error> {
         let key = provider().key_provider.load_private_key(own.key().to_rustls())?;
-        let shown = |one: &Credentials| -> Result<Chain, Error> {
+        let certified_key = |one: &Credentials| -> Result<Chain, Error> {
             let issuer = name_of(one.issuer_der())?;
-            Ok(Chain { issuer, shown: Arc::new(CertifiedKey::new(chain(one), key.clone())) })
+            Ok(Chain { issuer, certified_key: Arc::new(CertifiedKey::new(chain(one), key.clone())) })
         };
-        Ok(Arc::new(Self(own.certified().map(shown).collect::<Result<_, _>>()?)))
+        Ok(Arc::new(Self(own.certified().map(certified_key).collect::<Result<_, _>>()?)))
     }
 
     /// The chain for a peer that trusts the CAs with these names. If none matches, the newest, so that the peer sees the mismatch.
-    fn for_one_who_names<'a>(
+    fn for_trusted_cas<'a>(
         &self,
         trusted: impl Iterator<Item = &'a [u8]> + Clone,
     ) -> Option<Arc<CertifiedKey>> {
         let is_trusted = |chain: &&Chain| trusted.clone().any(|name| name == chain.issuer);
-        self.0.iter().find(is_trusted).or_else(|| self.0.first()).map(|chain| chain.shown.clone())
+        self.0.iter().find(is_trusted).or_else(|| self.0.first()).map(|chain| chain.certified_key.clone())
     }
 }
 
@@ -76,13 +78,13 @@ fn bytes(name: &DistinguishedName) -> &[u8] {
 impl ResolvesServerCert for Chains {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         match hello.certificate_authorities() {
-            Some(names) => self.for_one_who_names(names.iter().map(bytes)),
+            Some(names) => self.for_trusted_cas(names.iter().map(bytes)),
             // An ordinary HTTP client. It should not have to trust a CA whose key a removed node has.
             None if hello.alpn().is_none_or(|mut offered| offered.any(|protocol| protocol == ALPN_HTTP1)) => {
-                self.0.first().map(|chain| chain.shown.clone())
+                self.0.first().map(|chain| chain.certified_key.clone())
             }
             // Programs of the first release name no CA, and know only the first one.
-            None => self.0.last().map(|chain| chain.shown.clone()),
+            None => self.0.last().map(|chain| chain.certified_key.clone()),
         }
     }
 }
@@ -93,7 +95,7 @@ impl ResolvesClientCert for Chains {
         root_hint_subjects: &[&[u8]],
         _sigschemes: &[SignatureScheme],
     ) -> Option<Arc<CertifiedKey>> {
-        self.for_one_who_names(root_hint_subjects.iter().copied())
+        self.for_trusted_cas(root_hint_subjects.iter().copied())
     }
 
     fn has_certs(&self) -> bool {
@@ -101,7 +103,7 @@ impl ResolvesClientCert for Chains {
     }
 }
 
-/// The cluster's current CA according to a verified node: the last certificate of its chain.
+/// Returns the cluster's current CA, given the chain of a verified node: a node always sends that CA last.
 #[must_use]
 pub fn present_ca<'a, 'b>(chain: &'a [CertificateDer<'b>]) -> Option<&'a CertificateDer<'b>> {
     match chain {

@@ -21,7 +21,7 @@ pub fn grpc_client(own: &Credentials) -> Result<Arc<ClientConfig>, Error> {
     mutual(own, NodeServer::of_cluster(own)?, ALPN_HTTP2)
 }
 
-/// For nodes: the other end must be exactly the node that was dialled, or one group could be taken for another.
+/// For Raft traffic between nodes. The server must be exactly the node that was dialled, or Raft could take one member for another.
 ///
 /// # Errors
 /// As [`grpc_client`].
@@ -29,8 +29,8 @@ pub fn raft_client(own: &Credentials, node_id: u64) -> Result<Arc<ClientConfig>,
     mutual(own, NodeServer::of_cluster(own)?.with_id(node_id), ALPN_HTTP2)
 }
 
-/// For agents. `trusted` are the node keys in the last trust bundle (P18), regardless of their issuer; `None` until there is a bundle,
-/// in which case the CA decides.
+/// For agents. `trusted` holds the node keys that the cluster last sent to the agent (rule P18 in docs/protocol.md); exactly those are
+/// accepted, whoever issued their certificates. With `None`, before the agent has such a list, any node that the CA certified is accepted.
 ///
 /// # Errors
 /// As [`grpc_client`].
@@ -42,8 +42,8 @@ pub fn quic_client(own: &Credentials, trusted: Option<Vec<SpkiHash>>) -> Result<
     mutual(own, server, ALPN_AGENT)
 }
 
-/// For joiners, which hold only a token. The handshake fails unless the CA has the pinned key and issued the server's certificate, and
-/// the certificate names a node of the token's cluster: only then may the secret be sent.
+/// For a machine or user that joins and has only a join token. `pin` is the token's hash of the CA's key. The handshake fails unless that
+/// CA issued the server's certificate and the certificate names a node of the token's cluster. Only then may the token's secret be sent.
 ///
 /// # Errors
 /// [`Error::Tls`].
@@ -53,9 +53,9 @@ pub fn join_client(pin: SpkiHash, cluster_prefix: &str) -> Result<Arc<ClientConf
     Ok(finish(config, ALPN_HTTP2))
 }
 
-type Prepared = rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert>;
+type BuilderWithVerifier = rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert>;
 
-fn base(verifier: Arc<dyn ServerCertVerifier>) -> Result<Prepared, Error> {
+fn base(verifier: Arc<dyn ServerCertVerifier>) -> Result<BuilderWithVerifier, Error> {
     Ok(ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
         // The library calls every custom verifier "dangerous"; ours checks chain, signature and more.

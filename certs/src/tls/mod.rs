@@ -1,4 +1,5 @@
-//! TLS configurations, one per port. All: TLS 1.3 only, aws-lc-rs, no tickets, no resumption, no early data.
+//! Client and server TLS configurations for each port of a node. All of them use TLS 1.3 only and the aws-lc-rs provider, without session
+//! tickets, resumption or early data.
 
 mod admission;
 mod chains;
@@ -23,7 +24,7 @@ pub use server_identity::ServerError;
 
 /// Protocol of the gRPC, raft and join ports.
 pub const ALPN_HTTP2: &[u8] = b"h2";
-/// What the gRPC port also speaks, for REST and WebSockets.
+/// The gRPC port's second protocol, for REST and WebSockets.
 pub const ALPN_HTTP1: &[u8] = b"http/1.1";
 /// Protocol of the agents' QUIC port.
 pub const ALPN_AGENT: &[u8] = b"stratavore-agent/1";

@@ -1,4 +1,4 @@
-//! Who is at the other end of a finished handshake.
+//! Reads the identity and key hash of the peer from a completed TLS handshake.
 
 use rustls_pki_types::CertificateDer;
 
@@ -14,11 +14,11 @@ pub struct Peer {
 }
 
 impl Peer {
-    /// From what the TLS library kept: `connection.peer_certificates()` of rustls, or the `Vec<CertificateDer>` in
-    /// `connection.peer_identity()` of quinn.
+    /// Reads the peer from its certificate chain: `connection.peer_certificates()` in rustls, or the `Vec<CertificateDer>` in
+    /// `connection.peer_identity()` in quinn.
     ///
     /// # Errors
-    /// [`Error::Malformed`] without a certificate, which only the join port allows.
+    /// [`Error::Malformed`] if the peer presented no certificate, as the join port and REST calls allow.
     pub fn of_chain(chain: Option<&[CertificateDer<'_>]>) -> Result<Self, Error> {
         match chain {
             Some([certificate, ..]) => Self::of_certificate(certificate),

@@ -21,7 +21,7 @@ pub enum Refusal {
     /// Alert 43: e.g. a host's certificate on the API port.
     #[error("this port is not for this kind of identity; check the port number")]
     WrongKind,
-    /// Alert 45, of nodes of the first release: expired, or one of the two clocks is wrong.
+    /// Alert 45, which only nodes of the first release send: our certificate has expired, or one of the two clocks is wrong.
     #[error(
         "our certificate is expired, or one of the two clocks is wrong; try a node of a newer version, or join again with \
          a new token"
@@ -39,7 +39,7 @@ pub enum Refusal {
     /// Alert 120: no common application protocol, so this is the wrong port.
     #[error("the other end speaks another protocol; check the port number")]
     Protocol,
-    /// We refused the server.
+    /// We refused the server because of its identity or key.
     #[error(transparent)]
     Server(#[from] ServerError),
     /// We refused the server: its chain does not end in our CA.
@@ -53,7 +53,7 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// From an alert: for QUIC, the low byte of a transport error code 0x100..=0x1ff.
+    /// Converts a TLS alert number. In QUIC that is the low byte of a transport error code in 0x100..=0x1ff.
     #[must_use]
     pub fn from_alert(alert: u8) -> Self {
         match AlertDescription::from(alert) {

@@ -1,4 +1,5 @@
-//! Configurations of the node's four ports.
+//! TLS server configurations for a node's four ports: API (gRPC), Raft, agents (QUIC) and join. The `registry` argument is the cluster's
+//! list of admitted keys, which every handshake with a client certificate consults.
 
 use std::sync::Arc;
 
@@ -27,7 +28,7 @@ pub fn grpc_server(own: &Credentials, registry: Arc<dyn Admission>) -> Result<Ar
     )
 }
 
-/// Nodes only.
+/// For the Raft port, which admits only nodes.
 ///
 /// # Errors
 /// As [`grpc_server`].
@@ -35,7 +36,7 @@ pub fn raft_server(own: &Credentials, registry: Arc<dyn Admission>) -> Result<Ar
     mutual(own, registry, |peer| matches!(peer, Identity::Node { .. }), ALPN_HTTP2)
 }
 
-/// Hosts only, over QUIC.
+/// For the agents' QUIC port, which admits only hosts.
 ///
 /// # Errors
 /// As [`grpc_server`].
@@ -43,8 +44,8 @@ pub fn quic_server(own: &Credentials, registry: Arc<dyn Admission>) -> Result<Ar
     mutual(own, registry, |peer| matches!(peer, Identity::Host { .. }), ALPN_AGENT)
 }
 
-/// For unauthenticated clients with a token: the only port that asks for no client certificate. Its chain ends in the current CA itself,
-/// which is what a token pins.
+/// For the join port, whose clients have only a join token. It is the only port that asks for no client certificate. Its chain ends in the
+/// current CA's certificate, which the client compares with the key hash in its token.
 ///
 /// # Errors
 /// As [`grpc_server`].

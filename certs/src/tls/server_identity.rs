@@ -1,4 +1,5 @@
-//! The client's side: is this really a node of our cluster?
+//! Certificate verifiers with which a client checks that a server is a node of its cluster. Members use `NodeServer`. A joining client uses
+//! `PinnedServer`, since it knows only the "pin" from its join token: the hash of the CA's public key.
 
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ use crate::spki::SpkiHash;
 use crate::tls::{Peer, provider};
 use crate::validity::Validity;
 
-/// Why a server with a good chain is still not the one to talk to. Found in the chain of sources of a failed handshake.
+/// Why a client rejected a server's identity or key. It appears among the sources of the handshake's error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ServerError {
     #[error("the server showed a certificate that names no node, host or user of a cluster: {detail}")]
@@ -42,7 +43,7 @@ impl From<ServerError> for rustls::Error {
     }
 }
 
-/// Signature checks of the one provider; both verifiers use them.
+/// The signature algorithms of our crypto provider, which both verifiers use.
 #[derive(Debug, Clone, Copy)]
 struct Algorithms(WebPkiSupportedAlgorithms);
 
@@ -58,7 +59,7 @@ impl Algorithms {
         now: UnixTime,
     ) -> Result<(), rustls::Error> {
         let at = Validity::of_certificate(server).map_err(|_| CertificateError::BadEncoding)?.nearest(now);
-        // Our CA issues leaves only, so there are no intermediates to consider.
+        // Our CA issues no intermediate CAs, so none are passed.
         verify_server_cert_signed_by_trust_anchor(
             &ParsedCertificate::try_from(server)?,
             roots,
@@ -69,7 +70,7 @@ impl Algorithms {
     }
 }
 
-fn node_of(
+fn node_id_and_key(
     server: &CertificateDer<'_>,
     is_ours: impl Fn(&str) -> bool,
     cluster: &str,
@@ -82,7 +83,7 @@ fn node_of(
     }
 }
 
-/// A node of the own cluster, perhaps a certain one, perhaps one of a list of keys.
+/// Accepts a node of the client's own cluster. If `id` is set, it must be that node; if `keys` is set, its key must be in that list.
 #[derive(Debug)]
 pub(super) struct NodeServer {
     algorithms: Algorithms,
@@ -111,8 +112,8 @@ impl NodeServer {
         self
     }
 
-    fn judge(&self, server: &CertificateDer<'_>) -> Result<(), ServerError> {
-        let (id, spki) = node_of(server, |cluster| cluster == self.cluster, &self.cluster)?;
+    fn check_identity(&self, server: &CertificateDer<'_>) -> Result<(), ServerError> {
+        let (id, spki) = node_id_and_key(server, |cluster| cluster == self.cluster, &self.cluster)?;
         match (self.id, &self.keys) {
             (Some(expected), _) if expected != id => Err(ServerError::OtherNode { expected, found: id }),
             (_, Some(keys)) if !keys.contains(&spki) => Err(ServerError::Untrusted { id }),
@@ -121,7 +122,7 @@ impl NodeServer {
     }
 }
 
-/// A node of the cluster whose CA key a token pins; the CA itself comes with the handshake.
+/// Accepts a node that was certified by the CA with the pinned key. The server sends the CA's certificate in the handshake.
 #[derive(Debug)]
 pub(super) struct PinnedServer {
     algorithms: Algorithms,
@@ -153,11 +154,11 @@ impl ServerCertVerifier for NodeServer {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        // A listed key needs no CA check: a restored node may only have a certificate from an older CA.
+        // A key in `keys` needs no CA check: a node restored from a backup may only have a certificate from an older CA.
         if self.keys.is_none() {
             self.algorithms.check_chain(end_entity, &self.roots, now)?;
         }
-        self.judge(end_entity)?;
+        self.check_identity(end_entity)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -199,7 +200,11 @@ impl ServerCertVerifier for PinnedServer {
     ) -> Result<ServerCertVerified, rustls::Error> {
         let root = self.pinned_root(intermediates)?;
         self.algorithms.check_chain(end_entity, &root, now)?;
-        node_of(end_entity, |cluster| cluster.starts_with(&self.cluster_prefix), &self.cluster_prefix)?;
+        node_id_and_key(
+            end_entity,
+            |cluster| cluster.starts_with(&self.cluster_prefix),
+            &self.cluster_prefix,
+        )?;
         Ok(ServerCertVerified::assertion())
     }
 

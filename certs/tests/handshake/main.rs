@@ -1,4 +1,5 @@
-//! Real handshakes in memory: which peers are admitted, and what rejected peers learn.
+//! Runs real TLS handshakes in memory, to test which peers are admitted and which error a rejected peer gets. The "registry" is the
+//! cluster's list of admitted keys, and a "pin" is the hash of the CA's key that a join token carries.
 
 #![allow(clippy::unwrap_used, reason = "the lint's exemption for tests misses their builders")]
 
@@ -57,7 +58,7 @@ impl Admission for Registry {
     }
 }
 
-fn saying(answer: KeyStatus) -> Arc<Registry> {
+fn registry_answering(answer: KeyStatus) -> Arc<Registry> {
     Arc::new(Registry { answer, asked: AtomicUsize::new(0) })
 }
 
@@ -68,7 +69,7 @@ struct Outcome {
     server: Result<Vec<u8>, std::io::Error>,
     peer: Option<Peer>,
     kinds: [Option<HandshakeKind>; 2],
-    /// What the server showed.
+    /// The certificates that the server presented.
     chain: Vec<CertificateDer<'static>>,
 }
 
@@ -81,7 +82,7 @@ impl Outcome {
     }
 }
 
-async fn meet(server: Arc<ServerConfig>, client: Arc<ClientConfig>) -> Outcome {
+async fn handshake(server: Arc<ServerConfig>, client: Arc<ClientConfig>) -> Outcome {
     let (near, far) = duplex(64 * 1024);
     let (called, (server, peer, server_kind)) = tokio::join!(call(client, near), answer(server, far));
     let (client, kind, chain) = called;
@@ -142,10 +143,10 @@ impl Cluster {
 }
 
 #[tokio::test]
-async fn each_port_admits_its_kinds_and_knows_who_came() {
+async fn each_port_admits_its_kinds_of_identity_and_identifies_the_peer() {
     let Cluster { ca, node: own } = Cluster::new();
     let [alice, machine, second] = [user(), host(), node(2)].map(|identity| credentials(&ca, &identity));
-    let registry = || saying(KeyStatus::Admit);
+    let registry = || registry_answering(KeyStatus::Admit);
     let cases = [
         (tls::grpc_server(&own, registry()).unwrap(), tls::grpc_client(&alice).unwrap(), &alice),
         (tls::grpc_server(&own, registry()).unwrap(), tls::grpc_client(&second).unwrap(), &second),
@@ -153,7 +154,7 @@ async fn each_port_admits_its_kinds_and_knows_who_came() {
         (tls::quic_server(&own, registry()).unwrap(), tls::quic_client(&machine, None).unwrap(), &machine),
     ];
     for (server, client, who) in cases {
-        let outcome = meet(server, client).await;
+        let outcome = handshake(server, client).await;
         outcome.client.unwrap();
         assert_eq!(outcome.server.unwrap(), SECRET);
         assert_eq!(outcome.peer, Some(Peer { identity: who.identity().clone(), spki: who.spki() }));
@@ -164,7 +165,7 @@ async fn each_port_admits_its_kinds_and_knows_who_came() {
 async fn the_wrong_kind_of_identity_is_told_so() {
     let Cluster { ca, node: own } = Cluster::new();
     let [alice, machine, second] = [user(), host(), node(2)].map(|identity| credentials(&ca, &identity));
-    let registry = || saying(KeyStatus::Admit);
+    let registry = || registry_answering(KeyStatus::Admit);
     let cases = [
         (tls::grpc_server(&own, registry()).unwrap(), tls::grpc_client(&machine).unwrap()),
         (tls::raft_server(&own, registry()).unwrap(), tls::raft_client(&alice, 1).unwrap()),
@@ -173,7 +174,7 @@ async fn the_wrong_kind_of_identity_is_told_so() {
         (tls::quic_server(&own, registry()).unwrap(), tls::quic_client(&second, None).unwrap()),
     ];
     for (server, client) in cases {
-        assert_eq!(meet(server, client).await.refusal(), Refusal::WrongKind);
+        assert_eq!(handshake(server, client).await.refusal(), Refusal::WrongKind);
     }
 }
 
@@ -184,9 +185,11 @@ async fn a_removed_key_sees_alert_44_and_an_unknown_one_does_not() {
     for (answer, expected) in
         [(KeyStatus::Revoked, Refusal::Revoked), (KeyStatus::Unknown, Refusal::UnknownKey)]
     {
-        let outcome =
-            meet(tls::quic_server(&own, saying(answer)).unwrap(), tls::quic_client(&machine, None).unwrap())
-                .await;
+        let outcome = handshake(
+            tls::quic_server(&own, registry_answering(answer)).unwrap(),
+            tls::quic_client(&machine, None).unwrap(),
+        )
+        .await;
         assert_eq!(outcome.refusal(), expected);
     }
     assert_eq!(Refusal::from_alert(44), Refusal::Revoked);
@@ -195,26 +198,26 @@ async fn a_removed_key_sees_alert_44_and_an_unknown_one_does_not() {
 #[tokio::test]
 async fn a_foreign_ca_is_refused_by_both_sides() {
     let (ours, theirs) = (Cluster::new(), Cluster::new());
-    let stranger = credentials(&theirs.ca, &user());
+    let foreign_user = credentials(&theirs.ca, &user());
     // The client is the first to see that the other end is not its cluster.
-    let registry = saying(KeyStatus::Admit);
+    let registry = registry_answering(KeyStatus::Admit);
     let server = tls::grpc_server(&ours.node, registry.clone()).unwrap();
-    let outcome = meet(server, tls::grpc_client(&stranger).unwrap()).await;
+    let outcome = handshake(server, tls::grpc_client(&foreign_user).unwrap()).await;
     assert_eq!(outcome.refusal(), Refusal::ForeignServer);
     // A client that trusts our server but has a certificate from the other cluster.
     let server = tls::grpc_server(&ours.node, registry.clone()).unwrap();
-    let outcome = meet(server, believing(&stranger, &ours.node)).await;
+    let outcome = handshake(server, client_presenting(&foreign_user, &ours.node)).await;
     assert_eq!(outcome.refusal(), Refusal::OtherCluster);
     assert_eq!(registry.asked.load(Ordering::SeqCst), 0, "the registry is asked about verified chains only");
 }
 
 /// A client that trusts the cluster of `trusting` but shows the certificate of `shown`.
-fn believing(shown: &Credentials, trusting: &Credentials) -> Arc<ClientConfig> {
+fn client_presenting(shown: &Credentials, trusting: &Credentials) -> Arc<ClientConfig> {
     let mut config = ClientConfig::clone(&tls::grpc_client(trusting).unwrap());
     let key = rustls::pki_types::PrivatePkcs8KeyDer::from(shown.key().pkcs8_der().to_vec());
     let signing = rustls::crypto::aws_lc_rs::sign::any_ecdsa_type(&key.into()).unwrap();
     let certified = rustls::sign::CertifiedKey::new(vec![shown.certificate_der().clone()], signing);
-    // Whatever issuers the server names: show it regardless.
+    // Present this certificate regardless of the issuers that the server names.
     config.client_auth_cert_resolver = Arc::new(rustls::sign::SingleCertAndKey::from(certified));
     Arc::new(config)
 }
@@ -223,16 +226,19 @@ fn believing(shown: &Credentials, trusting: &Credentials) -> Arc<ClientConfig> {
 async fn another_cluster_under_the_same_ca_is_refused() {
     let Cluster { ca, node: own } = Cluster::new();
     let elsewhere = Identity::User { cluster: "zzzzzzzzzzzzzzzz".into(), name: "alice".into() };
-    let stranger = credentials(&ca, &elsewhere);
-    let server = tls::grpc_server(&own, saying(KeyStatus::Admit)).unwrap();
-    assert_eq!(meet(server, believing(&stranger, &own)).await.refusal(), Refusal::OtherCluster);
-    let server = tls::grpc_server(&own, saying(KeyStatus::Admit)).unwrap();
-    let refusal = meet(server, tls::grpc_client(&stranger).unwrap()).await.refusal();
+    let foreign_user = credentials(&ca, &elsewhere);
+    let server = tls::grpc_server(&own, registry_answering(KeyStatus::Admit)).unwrap();
+    assert_eq!(
+        handshake(server, client_presenting(&foreign_user, &own)).await.refusal(),
+        Refusal::OtherCluster
+    );
+    let server = tls::grpc_server(&own, registry_answering(KeyStatus::Admit)).unwrap();
+    let refusal = handshake(server, tls::grpc_client(&foreign_user).unwrap()).await.refusal();
     assert!(matches!(refusal, Refusal::Server(ServerError::NotANode { .. })), "{refusal:?}");
 }
 
 /// Validity periods of a peer that was away for too long, and of a peer whose clock, or whose issuer's clock, is wrong.
-const OUTSIDE_OF_THEIR_LIFE: [fn() -> Validity; 2] = [
+const EXPIRED_AND_NOT_YET_VALID: [fn() -> Validity; 2] = [
     || Validity { not_before_unix_s: now() - 1000, not_after_unix_s: now() - 500 },
     || Validity { not_before_unix_s: now() + 500, not_after_unix_s: now() + 1000 },
 ];
@@ -240,11 +246,11 @@ const OUTSIDE_OF_THEIR_LIFE: [fn() -> Validity; 2] = [
 #[tokio::test]
 async fn the_dates_of_a_certificate_keep_nobody_out_whose_key_is_registered() {
     let Cluster { ca, node: own } = Cluster::new();
-    for validity in OUTSIDE_OF_THEIR_LIFE {
+    for validity in EXPIRED_AND_NOT_YET_VALID {
         let [alice, machine, second] = [user(), host(), node(2)].map(|who| issue(&ca, &who, validity()));
         let server = issue(&ca, &node(1), validity());
         for own in [&own, &server] {
-            let registry = || saying(KeyStatus::Admit);
+            let registry = || registry_answering(KeyStatus::Admit);
             let trusted = Some(vec![own.spki()]);
             let cases = [
                 (tls::grpc_server(own, registry()).unwrap(), tls::grpc_client(&alice).unwrap()),
@@ -256,23 +262,23 @@ async fn the_dates_of_a_certificate_keep_nobody_out_whose_key_is_registered() {
                 ),
             ];
             for (server, client) in cases {
-                let outcome = meet(server, client).await;
+                let outcome = handshake(server, client).await;
                 outcome.client.unwrap();
                 assert_eq!(outcome.server.unwrap(), SECRET);
             }
         }
-        let server = tls::grpc_server(&own, saying(KeyStatus::Revoked)).unwrap();
-        let removed = meet(server, tls::grpc_client(&alice).unwrap()).await.refusal();
+        let server = tls::grpc_server(&own, registry_answering(KeyStatus::Revoked)).unwrap();
+        let removed = handshake(server, tls::grpc_client(&alice).unwrap()).await.refusal();
         assert_eq!(removed, Refusal::Revoked, "the registry is asked all the same");
     }
 }
 
 #[tokio::test]
-async fn clients_insist_on_the_node_they_dialled() {
+async fn a_raft_client_refuses_a_node_that_it_did_not_dial() {
     let Cluster { ca, node: own } = Cluster::new();
     let second = credentials(&ca, &node(2));
-    let server = tls::raft_server(&own, saying(KeyStatus::Admit)).unwrap();
-    let refusal = meet(server, tls::raft_client(&second, 3).unwrap()).await.refusal();
+    let server = tls::raft_server(&own, registry_answering(KeyStatus::Admit)).unwrap();
+    let refusal = handshake(server, tls::raft_client(&second, 3).unwrap()).await.refusal();
     assert_eq!(refusal, Refusal::Server(ServerError::OtherNode { expected: 3, found: 1 }));
 }
 
@@ -280,11 +286,11 @@ async fn clients_insist_on_the_node_they_dialled() {
 async fn agents_accept_listed_nodes_only() {
     let Cluster { ca, node: own } = Cluster::new();
     let machine = credentials(&ca, &host());
-    let server = || tls::quic_server(&own, saying(KeyStatus::Admit)).unwrap();
+    let server = || tls::quic_server(&own, registry_answering(KeyStatus::Admit)).unwrap();
     let listed = tls::quic_client(&machine, Some(vec![SpkiHash([0; 32]), own.spki()])).unwrap();
-    meet(server(), listed).await.client.unwrap();
+    handshake(server(), listed).await.client.unwrap();
     let unlisted = tls::quic_client(&machine, Some(vec![SpkiHash([0; 32])])).unwrap();
-    let refusal = meet(server(), unlisted).await.refusal();
+    let refusal = handshake(server(), unlisted).await.refusal();
     assert_eq!(refusal, Refusal::Server(ServerError::Untrusted { id: 1 }));
 }
 
@@ -293,13 +299,13 @@ async fn only_nodes_can_be_servers() {
     let Cluster { ca, node: own } = Cluster::new();
     let [alice, machine] = [user(), host()].map(|identity| credentials(&ca, &identity));
     for fake in [&machine, &alice] {
-        // Its certificate is not for servers at all.
-        let server = tls::grpc_server(fake, saying(KeyStatus::Admit)).unwrap();
-        let outcome = meet(server, tls::grpc_client(&alice).unwrap()).await;
+        // The certificate of a host or user is not valid for server authentication.
+        let server = tls::grpc_server(fake, registry_answering(KeyStatus::Admit)).unwrap();
+        let outcome = handshake(server, tls::grpc_client(&alice).unwrap()).await;
         assert_eq!(outcome.refusal(), Refusal::ForeignServer);
         let server = tls::join_server(fake).unwrap();
         let client = tls::join_client(own.pin().unwrap(), &CLUSTER[..8]).unwrap();
-        assert_eq!(meet(server, client).await.refusal(), Refusal::ForeignServer);
+        assert_eq!(handshake(server, client).await.refusal(), Refusal::ForeignServer);
     }
 }
 
@@ -307,7 +313,7 @@ async fn only_nodes_can_be_servers() {
 async fn joining_needs_the_pin_and_no_certificate() {
     let Cluster { node: own, .. } = Cluster::new();
     let client = tls::join_client(own.pin().unwrap(), &CLUSTER[..8]).unwrap();
-    let outcome = meet(tls::join_server(&own).unwrap(), client).await;
+    let outcome = handshake(tls::join_server(&own).unwrap(), client).await;
     outcome.client.unwrap();
     assert_eq!(outcome.server.unwrap(), SECRET);
     assert_eq!(outcome.peer, None);
@@ -318,8 +324,8 @@ async fn a_wrong_pin_ends_the_handshake_before_anything_is_sent() {
     let (ours, theirs) = (Cluster::new(), Cluster::new());
     let pin = ours.node.pin().unwrap();
     let client = tls::join_client(pin, &CLUSTER[..8]).unwrap();
-    let outcome = meet(tls::join_server(&theirs.node).unwrap(), client).await;
-    // `server` is what arrived: the handshake failed there too, so no byte of the secret did.
+    let outcome = handshake(tls::join_server(&theirs.node).unwrap(), client).await;
+    // `refusal` also asserts that the server's side failed, so the server received no byte of the secret.
     assert_eq!(outcome.refusal(), Refusal::Server(ServerError::Pin { pin }));
 }
 
@@ -339,31 +345,31 @@ async fn showing_the_pinned_ca_does_not_help_a_server_it_did_not_certify() {
         .unwrap();
     fake.alpn_protocols = vec![tls::ALPN_HTTP2.to_vec()];
     let client = tls::join_client(pin, &CLUSTER[..8]).unwrap();
-    assert_eq!(meet(Arc::new(fake), client).await.refusal(), Refusal::ForeignServer);
+    assert_eq!(handshake(Arc::new(fake), client).await.refusal(), Refusal::ForeignServer);
 }
 
 #[tokio::test]
 async fn a_token_of_another_cluster_under_the_same_ca_is_refused() {
     let Cluster { node: own, .. } = Cluster::new();
     let client = tls::join_client(own.pin().unwrap(), "zzzzzzzz").unwrap();
-    let refusal = meet(tls::join_server(&own).unwrap(), client).await.refusal();
+    let refusal = handshake(tls::join_server(&own).unwrap(), client).await.refusal();
     assert!(matches!(refusal, Refusal::Server(ServerError::NotANode { .. })), "{refusal:?}");
 }
 
 #[tokio::test]
-async fn a_stranger_without_certificate_does_not_enter_the_raft_port() {
+async fn the_raft_port_refuses_a_client_without_a_certificate() {
     let Cluster { node: own, .. } = Cluster::new();
     let client = tls::join_client(own.pin().unwrap(), &CLUSTER[..8]).unwrap();
-    let server = tls::raft_server(&own, saying(KeyStatus::Admit)).unwrap();
-    assert_eq!(meet(server, client).await.refusal(), Refusal::CertificateRequired);
+    let server = tls::raft_server(&own, registry_answering(KeyStatus::Admit)).unwrap();
+    assert_eq!(handshake(server, client).await.refusal(), Refusal::CertificateRequired);
 }
 
 #[tokio::test]
 async fn the_wrong_port_speaks_another_protocol() {
     let Cluster { ca, node: own } = Cluster::new();
     let machine = credentials(&ca, &host());
-    let server = tls::grpc_server(&own, saying(KeyStatus::Admit)).unwrap();
-    let outcome = meet(server, tls::quic_client(&machine, None).unwrap()).await;
+    let server = tls::grpc_server(&own, registry_answering(KeyStatus::Admit)).unwrap();
+    let outcome = handshake(server, tls::quic_client(&machine, None).unwrap()).await;
     assert_eq!(outcome.refusal(), Refusal::Protocol);
 }
 
@@ -371,14 +377,14 @@ async fn the_wrong_port_speaks_another_protocol() {
 async fn every_handshake_is_a_full_one_and_asks_the_registry() {
     let Cluster { ca, node: own } = Cluster::new();
     let alice = credentials(&ca, &user());
-    let registry = saying(KeyStatus::Admit);
+    let registry = registry_answering(KeyStatus::Admit);
     let server = tls::grpc_server(&own, registry.clone()).unwrap();
     // A client that would resume if it were given anything to resume with.
     let mut eager = ClientConfig::clone(&tls::grpc_client(&alice).unwrap());
     eager.resumption = rustls::client::Resumption::in_memory_sessions(8);
     let eager = Arc::new(eager);
     for round in 1..=3 {
-        let outcome = meet(server.clone(), eager.clone()).await;
+        let outcome = handshake(server.clone(), eager.clone()).await;
         outcome.client.unwrap();
         for kind in outcome.kinds {
             assert!(matches!(kind, Some(HandshakeKind::Full)), "round {round}: {kind:?}");
@@ -414,8 +420,10 @@ fn hello_of_tls12() -> Vec<u8> {
 #[tokio::test]
 async fn tls12_is_refused() {
     let Cluster { node: own, .. } = Cluster::new();
-    for server in [tls::join_server(&own).unwrap(), tls::grpc_server(&own, saying(KeyStatus::Admit)).unwrap()]
-    {
+    for server in [
+        tls::join_server(&own).unwrap(),
+        tls::grpc_server(&own, registry_answering(KeyStatus::Admit)).unwrap(),
+    ] {
         let (mut near, far) = duplex(64 * 1024);
         let client = async {
             near.write_all(&hello_of_tls12()).await.unwrap();

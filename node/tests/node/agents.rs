@@ -1,11 +1,13 @@
-//! Tests what an agent sees: commands, acknowledgements, grants, and its removal.
+//! Tests a node's side of the agent protocol with a fake agent. The agent sends a hello and gets a welcome; then it receives orders to
+//! start and stop runners, reports their state, and renews its lease, which the node answers with grants. A host epoch lasts until the
+//! cluster "fences" the host, that is, gives it up as silent. Numbers such as P3 name rules in docs/protocol.md.
 
 use stratavore_certs::{KeyPair, PublicKey};
 use stratavore_proto::v1::{self, agent_message, node_message};
 
 use crate::client::{Client, reason, request_id};
 use crate::fake_agent::{Host, exited, observation};
-use crate::harness::{Node, eventually, soon};
+use crate::harness::{Node, eventually, with_timeout};
 
 fn grant(message: node_message::Message) -> Option<v1::Grant> {
     if let node_message::Message::Grant(grant) = message { Some(grant) } else { None }
@@ -101,9 +103,9 @@ async fn a_new_connection_brings_the_full_set_and_replaces_the_old_one() {
     assert_eq!((desired.runners[0].runner.as_str(), desired.runners[0].epoch), (id.as_str(), order.epoch));
     assert!(desired.runners[0].start.is_some());
     assert_eq!(new.host_epoch, old.host_epoch, "a reconnect keeps the host epoch (P3)");
-    soon("the end of the old connection", old.quic.closed()).await;
+    with_timeout("the end of the old connection", old.quic.closed()).await;
 
-    // It lists the runner now: it needs no order for it.
+    // The hello now reports the runner as running, so the node sends no start order for it.
     let listed = v1::Hello {
         runners: vec![observation(&order, 1, v1::RunnerState::Running)],
         seen: desired.index,
@@ -113,12 +115,12 @@ async fn a_new_connection_brings_the_full_set_and_replaces_the_old_one() {
     let desired = again.welcome.clone().unwrap().desired.unwrap();
     assert!(desired.runners[0].start.is_none());
     assert_eq!(client.runner(&id).await.state(), v1::RunnerState::Running);
-    soon("the end of the second connection", new.quic.closed()).await;
+    with_timeout("the end of the second connection", new.quic.closed()).await;
     assert!(new.messages.recv().await.is_some() || new.quic.close_reason().is_some());
 
     // A connection that is older than the current one is not accepted.
     let stale = v1::Hello { connection: 1, ..host.hello() };
-    let mut late = host.greet(&node, stale).await;
+    let mut late = host.send_hello(&node, stale).await;
     let refused =
         late.wait_for(|message| {
             if let node_message::Message::Refused(refused) = message { Some(refused) } else { None }
@@ -134,13 +136,13 @@ async fn renewals_are_granted_as_they_were_sent_and_wrong_ones_are_not() {
     let host = Host::join(&node, "h1").await;
     let mut agent = host.connect(&node).await;
     let renewal = agent.renewal();
-    agent.say(agent_message::Message::Renewal(renewal.clone())).await;
+    agent.send_message(agent_message::Message::Renewal(renewal.clone())).await;
     let granted = agent.wait_for(grant).await;
     assert_eq!(granted.renewal, Some(renewal.clone()));
     assert!(granted.unbounded, "the only host of a cluster (P13)");
 
     Host::join(&node, "h2").await;
-    agent.say(agent_message::Message::Renewal(renewal.clone())).await;
+    agent.send_message(agent_message::Message::Renewal(renewal.clone())).await;
     assert!(!agent.wait_for(grant).await.unbounded);
     let listed = Client::admin(&node).await.hosts.list_hosts(v1::ListHostsRequest::default()).await;
     let hosts = listed.unwrap().into_inner().hosts;
@@ -152,7 +154,7 @@ async fn renewals_are_granted_as_they_were_sent_and_wrong_ones_are_not() {
         v1::Renewal { host_epoch: Some(v1::Epoch { incarnation: 1, index: 1 }), ..renewal.clone() },
         v1::Renewal { boot_id: "another".into(), ..renewal },
     ] {
-        agent.say(agent_message::Message::Renewal(wrong)).await;
+        agent.send_message(agent_message::Message::Renewal(wrong)).await;
         let code = agent
             .wait_for(|message| match message {
                 node_message::Message::Refused(refused) => Some(refused.code),
@@ -181,13 +183,13 @@ async fn a_silent_host_becomes_unreachable_and_returns_with_a_renewal() {
     assert_eq!(state().await, v1::HostState::Ready);
     eventually("the loss", || async { (state().await == v1::HostState::Unreachable).then_some(()) }).await;
     let renewal = agent.renewal();
-    agent.say(agent_message::Message::Renewal(renewal)).await;
+    agent.send_message(agent_message::Message::Renewal(renewal)).await;
     agent.wait_for(grant).await;
     assert_eq!(state().await, v1::HostState::Ready);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_removed_host_is_told_and_cut_and_stays_out() {
+async fn a_removed_host_is_notified_disconnected_and_refused_afterwards() {
     let node = Node::start().await;
     let host = Host::join(&node, "h1").await;
     let mut agent = host.connect(&node).await;
@@ -207,22 +209,22 @@ async fn a_removed_host_is_told_and_cut_and_stays_out() {
             },
         )
         .await;
-    soon("the end of the connection", agent.quic.closed()).await;
+    with_timeout("the end of the connection", agent.quic.closed()).await;
     assert!(began.elapsed().as_secs() < 20, "took {:?}", began.elapsed());
-    // P10: the runner was never reported as running, so it has nothing to lose and waits for another host.
+    // The runner was never reported as running, so it is queued again for another host (rule P10).
     assert_eq!(client.runner(&id).await.state(), v1::RunnerState::Pending);
-    // Alert 44 in the handshake, or right after it.
-    match soon("the refusal", host.quic(node.at.quic)).await {
+    // A new connection gets TLS alert 44 (certificate revoked), in the handshake or right after it.
+    match with_timeout("the refusal", host.quic(node.at.quic)).await {
         Err(error) => assert!(error.to_string().contains("44"), "{error}"),
         Ok(quic) => {
-            let closed = soon("the refusal", quic.closed()).await;
+            let closed = with_timeout("the refusal", quic.closed()).await;
             assert!(closed.to_string().contains("44"), "{closed}");
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn hellos_that_do_not_fit_are_refused_with_a_code() {
+async fn invalid_hellos_are_refused_with_a_code() {
     let node = Node::start().await;
     let host = Host::join(&node, "h1").await;
     let base = host.hello();
@@ -234,12 +236,12 @@ async fn hellos_that_do_not_fit_are_refused_with_a_code() {
         (v1::Hello { boot_id: "x".repeat(10_000), ..base.clone() }, "protocol"),
         (v1::Hello { seen: newer, ..base.clone() }, "older_incarnation"),
     ] {
-        let mut agent = host.greet(&node, hello).await;
+        let mut agent = host.send_hello(&node, hello).await;
         match agent.next().await {
             node_message::Message::Refused(refused) => assert_eq!(refused.code, code),
             other => panic!("{code}: {other:?}"),
         }
-        soon("the end", agent.quic.closed()).await;
+        with_timeout("the end", agent.quic.closed()).await;
     }
     host.connect(&node).await;
 }
@@ -256,9 +258,9 @@ async fn a_certificate_is_renewed_over_the_live_connection() {
         node_message::Message::Certificate(response) => Some(response),
         _ => None,
     };
-    agent.say(ask(vec![1, 2, 3])).await;
+    agent.send_message(ask(vec![1, 2, 3])).await;
     assert!(!agent.wait_for(answer).await.error.is_empty());
-    agent.say(ask(key.csr_der().unwrap())).await;
+    agent.send_message(ask(key.csr_der().unwrap())).await;
     let response = agent.wait_for(answer).await;
     assert_eq!(response.error, "");
     assert_eq!(PublicKey::from_csr(&key.csr_der().unwrap()).unwrap().hash(), key.public().hash());

@@ -4,7 +4,7 @@ use stratavore_proto::v1;
 use tonic::Code;
 
 use crate::client::{Client, launch, reason, request_id};
-use crate::harness::{Node, soon};
+use crate::harness::{Node, with_timeout};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_cluster_answers_status_and_leads() {
@@ -134,9 +134,9 @@ async fn over_quota_waits_with_the_reason_or_is_refused() {
     let refused = v1::LaunchRunnersRequest { no_queue: true, ..launch("demo", 1) };
     let status = client.runners.launch_runners(refused).await.unwrap_err();
     assert_eq!((status.code(), reason(&status).as_str()), (Code::ResourceExhausted, "quota_reached"));
-    // The terminal of a runner that waits for quota cannot be waited for.
+    // A request for the terminal of a runner that is queued for quota is refused instead of waiting.
     let screen = v1::GetScreenRequest { runner: second.runners[0].id.clone() };
-    let status = soon("the refusal", client.terminal.get_screen(screen)).await.unwrap_err();
+    let status = with_timeout("the refusal", client.terminal.get_screen(screen)).await.unwrap_err();
     assert_eq!(reason(&status), "no_terminal");
 }
 
@@ -170,11 +170,11 @@ async fn a_watch_begins_with_the_state_and_goes_on_with_changes() {
     let first = client.launch("demo", 1).await.runners[0].id.clone();
     let mut watch =
         client.runners.watch_runners(v1::WatchRunnersRequest::default()).await.unwrap().into_inner();
-    let snapshot = soon("the snapshot", watch.message()).await.unwrap().unwrap();
+    let snapshot = with_timeout("the snapshot", watch.message()).await.unwrap().unwrap();
     assert!(snapshot.snapshot_end);
     assert_eq!(snapshot.runners[0].id, first);
     let second = client.launch("demo", 1).await.runners[0].id.clone();
-    let changed = soon("the change", watch.message()).await.unwrap().unwrap();
+    let changed = with_timeout("the change", watch.message()).await.unwrap().unwrap();
     assert_eq!(changed.runners[0].id, second);
     let kill = v1::KillRunnersRequest {
         request_id: request_id(),
@@ -184,7 +184,7 @@ async fn a_watch_begins_with_the_state_and_goes_on_with_changes() {
     let stopped = client.runners.kill_runners(kill).await.unwrap().into_inner();
     assert_eq!(stopped.runners[0].state(), v1::RunnerState::Terminated);
     loop {
-        let changed = soon("the end", watch.message()).await.unwrap().unwrap();
+        let changed = with_timeout("the end", watch.message()).await.unwrap().unwrap();
         if changed.runners.iter().any(|r| r.id == second && r.state() == v1::RunnerState::Terminated) {
             break;
         }

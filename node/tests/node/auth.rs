@@ -8,7 +8,7 @@ use tonic::transport::Channel;
 
 use crate::client::{self, Client, joined, reason};
 use crate::fake_agent::Host;
-use crate::harness::{Node, soon};
+use crate::harness::{Node, with_timeout};
 
 /// Calls a method with an empty message and reads only the response headers, since streams may never end. An unauthenticated caller is
 /// refused before any handler.
@@ -38,14 +38,14 @@ async fn a_user_reaches_every_method_of_the_api_and_no_other() {
     let node = Node::start().await;
     let channel = client::channel(node.at.grpc, tls::grpc_client(&node.admin()).unwrap()).await.unwrap();
     for path in methods() {
-        let result = soon(&path, call(&channel, &path)).await;
+        let result = with_timeout(&path, call(&channel, &path)).await;
         let of_nodes = path.contains("PeerService") || path.ends_with("/HandOver");
         if of_nodes {
             assert_eq!(result.unwrap_err().code(), Code::PermissionDenied, "{path}");
         } else if path.contains("JoinService") {
             assert_eq!(result.unwrap_err().code(), Code::Unimplemented, "{path}");
         } else if let Err(status) = result {
-            // An empty message is often a bad one, but it was looked at.
+            // The method may reject the empty message, but it must not reject the caller.
             assert!(
                 !matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated),
                 "{path}: {status:?}"
@@ -57,7 +57,7 @@ async fn a_user_reaches_every_method_of_the_api_and_no_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_may_look_and_no_more() {
+async fn a_node_may_read_the_api_but_not_write() {
     let node = Node::start().await;
     let pki = node.dir.path().join("pki");
     let credentials = Credentials::load(&pki, "node").unwrap();
@@ -82,13 +82,13 @@ async fn a_host_cannot_call_the_api_at_all() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_certificate_that_the_registry_does_not_know_is_worth_nothing() {
+async fn a_client_with_credentials_from_another_ca_cannot_connect() {
     let node = Node::start().await;
     let admin = node.admin();
     let identity = Identity::User { cluster: admin.cluster().to_owned(), name: "admin".into() };
     let key = KeyPair::generate().unwrap();
     let now_s = 1_790_000_000;
-    // Even the right name from another CA that calls itself by the same name.
+    // The certificate has the admin's identity and cluster id, but comes from another CA.
     let ca = Ca::generate(admin.cluster(), now_s).unwrap();
     let certificate =
         ca.issue(&key.public(), &identity, &[], Validity::for_identity(&identity, now_s)).unwrap();
@@ -128,7 +128,7 @@ async fn without_a_certificate_nobody_gets_in() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_user_whose_certificate_grows_old_gets_one_for_the_same_key_and_no_other() {
+async fn a_user_can_renew_a_certificate_only_for_the_same_key() {
     let node = Node::start().await;
     let admin = node.admin();
     let aged = aged(&node, &admin);
@@ -152,7 +152,7 @@ async fn a_user_whose_certificate_grows_old_gets_one_for_the_same_key_and_no_oth
     assert_eq!(refused.unwrap_err().code(), Code::PermissionDenied);
 }
 
-/// The same key, certified nine months ago.
+/// Returns credentials for the same key, with a certificate issued nine months ago.
 fn aged(node: &Node, of: &Credentials) -> Credentials {
     let (cert, key) = node.raft().read(|state| {
         let cluster = state.cluster().unwrap();

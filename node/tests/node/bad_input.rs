@@ -1,4 +1,4 @@
-//! Garbage, on every port: the peer is dropped, the node goes on.
+//! Sends malformed data to every port of a node, which must close that connection and keep serving others.
 
 use std::net::SocketAddr;
 
@@ -8,14 +8,14 @@ use tokio::net::TcpStream;
 
 use crate::client::Client;
 use crate::fake_agent::Host;
-use crate::harness::{Node, soon};
+use crate::harness::{Node, with_timeout};
 
-async fn dropped(at: SocketAddr, bytes: &[u8]) {
+async fn assert_connection_dropped(at: SocketAddr, bytes: &[u8]) {
     let mut tcp = TcpStream::connect(at).await.unwrap();
     // The node may close before all is written.
     tcp.write_all(bytes).await.ok();
     let mut rest = Vec::new();
-    soon("the end of a garbage connection", async { tcp.read_to_end(&mut rest).await.ok() }).await;
+    with_timeout("the end of a garbage connection", async { tcp.read_to_end(&mut rest).await.ok() }).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -25,10 +25,10 @@ async fn garbage_on_every_tcp_port_is_dropped() {
     let random: Vec<u8> = (0..4096u32).map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
     for at in [node.at.grpc, node.at.raft, node.at.join] {
         for bytes in [http, random.as_slice(), &[0x16, 0x03, 0x01, 0xff, 0xff]] {
-            dropped(at, bytes).await;
+            assert_connection_dropped(at, bytes).await;
         }
     }
-    dropped(node.at.metrics.unwrap(), &random).await;
+    assert_connection_dropped(node.at.metrics.unwrap(), &random).await;
     Client::admin(&node).await.status().await;
 }
 
@@ -57,20 +57,20 @@ async fn broken_frames_end_the_connection_and_nothing_else() {
         bytes
     };
     for bytes in [oversized, vec![0xff; 16], vec![3, 0xff, 0xff, 0xff]] {
-        // As the first frame, and after a hello.
+        // Send the bytes once as the first frame, and once after a valid hello.
         let quic = host.quic(node.at.quic).await.unwrap();
         let (mut send, _recv) = quic.open_bi().await.unwrap();
         send.write_all(&bytes).await.unwrap();
-        soon("the end of the connection", quic.closed()).await;
+        with_timeout("the end of the connection", quic.closed()).await;
         let mut agent = host.connect(&node).await;
         agent.send.write_all(&bytes).await.unwrap();
-        soon("the end of the connection", agent.quic.closed()).await;
+        with_timeout("the end of the connection", agent.quic.closed()).await;
     }
     // A frame that is cut short by the end of the stream.
     let mut agent = host.connect(&node).await;
     agent.send.write_all(&[100, 1, 2]).await.unwrap();
     agent.send.finish().unwrap();
-    soon("the end of the connection", agent.quic.closed()).await;
+    with_timeout("the end of the connection", agent.quic.closed()).await;
     host.connect(&node).await;
 }
 

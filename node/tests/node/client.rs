@@ -1,4 +1,4 @@
-//! API clients with a certificate, and joiners without one.
+//! Test clients for a node's API, which needs a certificate, and for its join port, which needs a single-use join token.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub(crate) fn request_id() -> String {
     uuid::Uuid::now_v7().to_string()
 }
 
-/// A channel over our own TLS.
+/// Opens a gRPC channel with the given TLS configuration.
 pub(crate) async fn channel(at: SocketAddr, config: Arc<rustls::ClientConfig>) -> Result<Channel, Error> {
     let connector = tower::service_fn(move |_| {
         let tls = TlsConnector::from(config.clone());
@@ -96,7 +96,7 @@ impl Client {
         self.runners.get_runner(request).await.unwrap().into_inner().runner.unwrap()
     }
 
-    /// Makes a token; the secret never leaves this side.
+    /// Creates a join token. Only the hash of its secret is sent to the node.
     pub(crate) async fn token(&mut self, role: Role, ttl_ms: u64) -> JoinToken {
         let status = self.status().await;
         let proto_role = match role {
@@ -120,7 +120,7 @@ impl Client {
         token
     }
 
-    /// The CA pin, as the answer to any new token says it.
+    /// Gets the hash of the CA's key by creating a throwaway token, since the response contains it.
     async fn pin(&mut self) -> stratavore_certs::SpkiHash {
         let request = v1::CreateTokenRequest {
             request_id: request_id(),
@@ -151,7 +151,7 @@ pub(crate) fn launch(project: &str, count: u32) -> v1::LaunchRunnersRequest {
     }
 }
 
-/// A join with a key, as a program of ours does it.
+/// Builds a join request for `key`, as the real programs do.
 pub(crate) fn join_request(token: &JoinToken, key: &KeyPair) -> v1::JoinRequest {
     let role = match token.role() {
         Role::Node => v1::Role::Node,
@@ -180,7 +180,7 @@ pub(crate) async fn join(
     JoinServiceClient::new(channel).join(request).await.map(tonic::Response::into_inner)
 }
 
-/// A new member with its certificate.
+/// Joins a new member with this role and name, and returns its credentials.
 pub(crate) async fn joined(node: &Node, role: Role, name: &str) -> (v1::JoinResponse, Credentials) {
     let token = Client::admin(node).await.token(role, 0).await;
     let key = KeyPair::generate().unwrap();
@@ -190,7 +190,7 @@ pub(crate) async fn joined(node: &Node, role: Role, name: &str) -> (v1::JoinResp
     (response, credentials)
 }
 
-/// A refusal's stable reason, which must come with a code and a next step that fit.
+/// Returns the machine-readable reason in a refusal's error details, after checking its status code and domain.
 pub(crate) fn reason(status: &Status) -> String {
     assert_ne!(status.code(), Code::Unknown, "{status:?}");
     let info = status.get_details_error_info().unwrap_or_else(|| panic!("no details: {status:?}"));

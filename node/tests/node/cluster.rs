@@ -1,4 +1,4 @@
-//! Several nodes on loopback.
+//! A test fixture that runs a cluster of several nodes in this process, on loopback.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// `count` nodes, all of them voters.
+    /// Starts `count` nodes and waits until all of them are voters.
     pub(crate) async fn start(count: usize) -> Self {
         Self::start_with(count, |_| {}).await
     }
@@ -29,7 +29,7 @@ impl Cluster {
         cluster
     }
 
-    /// One more node, which joins through the newest one.
+    /// Adds a node, which joins through the newest running one, and returns its index.
     pub(crate) async fn add(&mut self) -> usize {
         let node = Node::joined(&self.nodes[0], self.running().last().unwrap()).await;
         self.nodes.push(node);
@@ -45,7 +45,7 @@ impl Cluster {
         Client::with(&self.nodes[index], &self.nodes[0].admin()).await
     }
 
-    /// The index of the node that leads and that all running nodes take for the leader.
+    /// Waits until all running nodes agree on the leader, and returns its index.
     pub(crate) async fn leader(&self) -> usize {
         eventually("one leader", || async {
             let leaders: BTreeSet<_> =

@@ -1,4 +1,7 @@
-//! Tests that grants, commands, reports and terminals are routed correctly for agents of any node.
+//! Tests that orders, reports, lease renewals and terminal streams are routed correctly whichever node an agent is connected to. That node
+//! is the agent's gateway, and it relays each renewal to the leader, which answers with a grant. A renewal's `b0_ns` is the agent's clock
+//! when it was sent. A host epoch lasts until the cluster gives the host up ("fences" it). Prefixes such as `p6_` name rules in
+//! docs/protocol.md.
 
 use stratavore_proto::v1::{self, agent_message, attach_response, host_stream_reply, node_message};
 use tokio::sync::mpsc;
@@ -7,21 +10,21 @@ use tokio_stream::wrappers::ReceiverStream;
 use crate::client::{Client, request_id};
 use crate::cluster::Cluster;
 use crate::fake_agent::{Agent, Host, observation};
-use crate::harness::{eventually, soon};
+use crate::harness::{eventually, with_timeout};
 use crate::terminal::{HostStream, input, open};
 
 fn grant(message: node_message::Message) -> Option<v1::Grant> {
     if let node_message::Message::Grant(grant) = message { Some(grant) } else { None }
 }
 
-/// From the b0 of one attempt to that of the next.
+/// How much `b0_ns` grows from one renewal attempt to the next.
 const ATTEMPT_NS: u64 = 10;
 
 /// Renews until there is an answer, as an agent does.
 async fn renewed(agent: &mut Agent, b0_ns: u64) -> v1::Grant {
     for attempt in 0.. {
         let renewal = v1::Renewal { b0_ns: b0_ns + ATTEMPT_NS * attempt, ..agent.renewal() };
-        agent.say(agent_message::Message::Renewal(renewal)).await;
+        agent.send_message(agent_message::Message::Renewal(renewal)).await;
         let wait = std::time::Duration::from_millis(500);
         if let Ok(granted) = tokio::time::timeout(wait, agent.wait_for(grant)).await {
             return granted;
@@ -32,7 +35,7 @@ async fn renewed(agent: &mut Agent, b0_ns: u64) -> v1::Grant {
 }
 
 /// A cluster with a host on a follower and a running runner.
-struct Scene {
+struct Fixture {
     cluster: Cluster,
     host: Host,
     agent: Agent,
@@ -40,12 +43,12 @@ struct Scene {
     order: v1::DesiredRunner,
 }
 
-impl Scene {
+impl Fixture {
     async fn new() -> Self {
         // Periodic sends would hide a message that should have been sent immediately.
-        let seldom =
+        let rare_resync =
             |config: &mut stratavore_node::config::Config| config.daemon.reconcile_interval_seconds = 3600;
-        let cluster = Cluster::start_with(3, seldom).await;
+        let cluster = Cluster::start_with(3, rare_resync).await;
         let gateway = cluster.follower().await;
         let host = Host::join(&cluster.nodes[0], "h1").await;
         let mut agent = host.connect(&cluster.nodes[gateway]).await;
@@ -59,7 +62,7 @@ impl Scene {
         Self { cluster, host, agent, gateway, order }
     }
 
-    /// A node that is neither the gateway nor necessarily the leader.
+    /// A client of a running node other than the gateway. That node may or may not be the leader.
     async fn elsewhere(&self) -> Client {
         let other = (0..3).find(|index| *index != self.gateway && self.cluster.nodes[*index].is_running());
         self.cluster.client(other.unwrap()).await
@@ -68,12 +71,13 @@ impl Scene {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p8_the_original_is_not_given_the_orders_of_a_copy_at_another_node() {
-    let mut scene = Scene::new().await;
-    let hello = v1::Hello { boot_id: "of-the-copy".into(), ..scene.host.hello() };
-    let copy = scene.host.connect_as(&scene.cluster.nodes[(scene.gateway + 1) % 3], hello).await;
+    let mut fixture = Fixture::new().await;
+    let hello = v1::Hello { boot_id: "of-the-copy".into(), ..fixture.host.hello() };
+    let copy = fixture.host.connect_as(&fixture.cluster.nodes[(fixture.gateway + 1) % 3], hello).await;
     assert_eq!(copy.welcome.clone().unwrap().desired.unwrap().runners[0].want(), v1::Want::Gone);
-    // When its gateway has answered a later change, it has applied the copy's hello.
-    scene.cluster.client(scene.gateway).await.project("later").await;
+    // The "copy" is a clone of the host's machine. Once the original's gateway has answered a later request, it has applied the copy's
+    // hello.
+    fixture.cluster.client(fixture.gateway).await.project("later").await;
     let refusal = |message| match message {
         node_message::Message::Desired(desired) => {
             assert!(desired.runners.iter().all(|line| line.want() == v1::Want::Run), "{desired:?}");
@@ -83,9 +87,9 @@ async fn p8_the_original_is_not_given_the_orders_of_a_copy_at_another_node() {
         _ => None,
     };
     for _ in 0..100 {
-        scene.agent.say(agent_message::Message::Renewal(scene.agent.renewal())).await;
+        fixture.agent.send_message(agent_message::Message::Renewal(fixture.agent.renewal())).await;
         let wait = std::time::Duration::from_millis(500);
-        if tokio::time::timeout(wait, scene.agent.wait_for(refusal)).await.is_ok() {
+        if tokio::time::timeout(wait, fixture.agent.wait_for(refusal)).await.is_ok() {
             return;
         }
     }
@@ -94,20 +98,20 @@ async fn p8_the_original_is_not_given_the_orders_of_a_copy_at_another_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p6_a_follower_relays_renewals_and_the_grant_echoes_them_exactly() {
-    let mut scene = Scene::new().await;
-    let sent = v1::Renewal { b0_ns: 77, ..scene.agent.renewal() };
-    let granted = renewed(&mut scene.agent, 77).await;
+    let mut fixture = Fixture::new().await;
+    let sent = v1::Renewal { b0_ns: 77, ..fixture.agent.renewal() };
+    let granted = renewed(&mut fixture.agent, 77).await;
     let renewal = granted.renewal.unwrap();
     assert_eq!((renewal.b0_ns - sent.b0_ns) % ATTEMPT_NS, 0, "one that was sent");
     assert_eq!(renewal, v1::Renewal { b0_ns: renewal.b0_ns, ..sent });
     assert!(granted.unbounded, "the only host (P13)");
-    let welcome = scene.agent.welcome.clone().unwrap();
+    let welcome = fixture.agent.welcome.clone().unwrap();
     assert_eq!((welcome.nodes.len(), welcome.trusted.len()), (3, 3));
-    // A host epoch that never was: the leader's refusal comes back the same way.
+    // The leader refuses an unknown host epoch, and the gateway relays that refusal too.
     let wrong =
-        v1::Renewal { host_epoch: Some(v1::Epoch { incarnation: 1, index: 1 }), ..scene.agent.renewal() };
-    scene.agent.say(agent_message::Message::Renewal(wrong)).await;
-    let refused = scene
+        v1::Renewal { host_epoch: Some(v1::Epoch { incarnation: 1, index: 1 }), ..fixture.agent.renewal() };
+    fixture.agent.send_message(agent_message::Message::Renewal(wrong)).await;
+    let refused = fixture
         .agent
         .wait_for(|message| match message {
             node_message::Message::Refused(refused) => Some(refused),
@@ -129,7 +133,7 @@ async fn p5_a_leader_without_its_quorum_grants_nothing() {
     }
     // It still considers itself the leader, but no other node confirms that.
     let renewal = v1::Renewal { b0_ns: 7_000, ..agent.renewal() };
-    agent.say(agent_message::Message::Renewal(renewal)).await;
+    agent.send_message(agent_message::Message::Renewal(renewal)).await;
     let late = |message| grant(message).filter(|grant| grant.renewal.as_ref().unwrap().b0_ns == 7_000);
     let granted = tokio::time::timeout(std::time::Duration::from_secs(3), agent.wait_for(late)).await;
     assert!(granted.is_err(), "{granted:?}");
@@ -137,52 +141,52 @@ async fn p5_a_leader_without_its_quorum_grants_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p16_after_a_jump_of_the_state_the_gateway_sends_the_full_set() {
-    let mut scene = Scene::new().await;
+    let mut fixture = Fixture::new().await;
     let full = |message| match message {
         node_message::Message::Desired(desired) if desired.full => Some(desired),
         _ => None,
     };
-    let peer = stratavore_model::NodeId((scene.gateway as u64 + 1) % 3 + 1);
-    scene.cluster.nodes[scene.gateway].raft().rebuild_state_from(peer).await.unwrap();
-    let set = scene.agent.wait_for(full).await;
+    let peer = stratavore_model::NodeId((fixture.gateway as u64 + 1) % 3 + 1);
+    fixture.cluster.nodes[fixture.gateway].raft().rebuild_state_from(peer).await.unwrap();
+    let set = fixture.agent.wait_for(full).await;
     assert_eq!(set.runners.len(), 1, "{set:?}");
-    assert_eq!((&set.runners[0].runner, set.runners[0].epoch), (&scene.order.runner, scene.order.epoch));
+    assert_eq!((&set.runners[0].runner, set.runners[0].epoch), (&fixture.order.runner, fixture.order.epoch));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_change_breaks_no_agent_connection() {
-    let mut scene = Scene::new().await;
-    renewed(&mut scene.agent, 100).await;
-    let leader = scene.cluster.leader().await;
-    scene.cluster.nodes[leader].halt().await;
-    let granted = renewed(&mut scene.agent, 10_000).await;
+    let mut fixture = Fixture::new().await;
+    renewed(&mut fixture.agent, 100).await;
+    let leader = fixture.cluster.leader().await;
+    fixture.cluster.nodes[leader].halt().await;
+    let granted = renewed(&mut fixture.agent, 10_000).await;
     assert!(granted.renewal.unwrap().b0_ns >= 10_000);
-    assert!(scene.agent.quic.close_reason().is_none());
+    assert!(fixture.agent.quic.close_reason().is_none());
     // Reports go on over the same connection.
-    scene.agent.report(vec![observation(&scene.order, 2, v1::RunnerState::Running)]).await;
-    assert_eq!(scene.agent.acknowledged().await[0].rev, 2);
+    fixture.agent.report(vec![observation(&fixture.order, 2, v1::RunnerState::Running)]).await;
+    assert_eq!(fixture.agent.acknowledged().await[0].rev, 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_node_dispatches_to_its_own_hosts_what_any_node_took() {
-    let mut scene = Scene::new().await;
-    let id = scene.order.runner.clone();
-    let mut client = scene.elsewhere().await;
+async fn a_kill_through_any_node_reaches_the_agent_through_its_gateway() {
+    let mut fixture = Fixture::new().await;
+    let id = fixture.order.runner.clone();
+    let mut client = fixture.elsewhere().await;
     let kill =
         v1::KillRunnersRequest { request_id: request_id(), runners: vec![id.clone()], ..Default::default() };
     client.runners.kill_runners(kill).await.unwrap();
-    scene.agent.order(&id, v1::Want::Stop).await;
+    fixture.agent.order(&id, v1::Want::Stop).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_terminal_is_reached_through_any_node() {
-    let scene = Scene::new().await;
-    let quic = scene.agent.quic.clone();
+    let fixture = Fixture::new().await;
+    let quic = fixture.agent.quic.clone();
     let host = tokio::spawn(async move {
         let mut stream = HostStream::accept(&quic).await;
         let ready = v1::AttachReady { driver: true, ..Default::default() };
         stream.attached(attach_response::Message::Ready(ready)).await;
-        let typed: v1::AttachRequest = soon("typing", stream.reader.next()).await.unwrap().unwrap();
+        let typed: v1::AttachRequest = with_timeout("typing", stream.reader.next()).await.unwrap().unwrap();
         assert_eq!(typed, input(b"ls\n"));
         for n in 0..100u64 {
             let data = vec![7; 32 * 1024];
@@ -190,43 +194,43 @@ async fn a_terminal_is_reached_through_any_node() {
             stream.attached(attach_response::Message::Output(output)).await;
         }
         stream.send.finish().unwrap();
-        soon("the end", stream.send.stopped()).await.ok();
+        with_timeout("the end", stream.send.stopped()).await.ok();
         let mut screen = HostStream::accept(&quic).await;
         screen.reply(host_stream_reply::Reply::Screen(v1::GetScreenResponse::default())).await;
         screen.send.finish().unwrap();
         let mut refused = HostStream::accept(&quic).await;
         refused.refuse("no_terminal").await;
         refused.send.finish().unwrap();
-        soon("the end", refused.send.stopped()).await.ok();
+        with_timeout("the end", refused.send.stopped()).await.ok();
     });
-    let mut client = scene.elsewhere().await;
+    let mut client = fixture.elsewhere().await;
     let (up, requests) = mpsc::channel(4);
-    up.send(open(&scene.order.runner)).await.unwrap();
+    up.send(open(&fixture.order.runner)).await.unwrap();
     let mut down = client.terminal.attach(ReceiverStream::new(requests)).await.unwrap().into_inner();
-    let ready = soon("ready", down.message()).await.unwrap().unwrap().message.unwrap();
+    let ready = with_timeout("ready", down.message()).await.unwrap().unwrap().message.unwrap();
     assert!(matches!(ready, attach_response::Message::Ready(ready) if ready.driver));
     up.send(input(b"ls\n")).await.unwrap();
     let mut next = 0;
-    while let Some(message) = soon("output", down.message()).await.unwrap() {
+    while let Some(message) = with_timeout("output", down.message()).await.unwrap() {
         let attach_response::Message::Output(output) = message.message.unwrap() else { continue };
         assert_eq!(output.offset, next);
         next += output.data.len() as u64;
     }
     assert_eq!(next, 100 * 32 * 1024);
-    let screen = v1::GetScreenRequest { runner: scene.order.runner.clone() };
+    let screen = v1::GetScreenRequest { runner: fixture.order.runner.clone() };
     client.terminal.get_screen(screen.clone()).await.unwrap();
     let refused = client.terminal.get_screen(screen).await.unwrap_err();
     assert_eq!(crate::client::reason(&refused), "no_terminal");
     host.await.unwrap();
 }
 
-/// Its first agent was killed: nothing closes that connection, and it looks alive for a long time.
+/// The host's first agent was killed, so nothing closes its connection, which looks alive for a long time.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_host_that_has_come_back_through_another_node_is_asked_there() {
-    let scene = Scene::new().await;
-    let runner = scene.order.runner.clone();
-    let mut client = scene.cluster.client(scene.gateway).await;
-    let dead = scene.agent.quic.clone();
+    let fixture = Fixture::new().await;
+    let runner = fixture.order.runner.clone();
+    let mut client = fixture.cluster.client(fixture.gateway).await;
+    let dead = fixture.agent.quic.clone();
     let host = tokio::spawn(async move {
         let mut stream = HostStream::accept(&dead).await;
         stream.attached(attach_response::Message::Ready(v1::AttachReady::default())).await;
@@ -235,27 +239,28 @@ async fn a_host_that_has_come_back_through_another_node_is_asked_there() {
     let (up, requests) = mpsc::channel(4);
     up.send(open(&runner)).await.unwrap();
     let mut down = client.terminal.attach(ReceiverStream::new(requests)).await.unwrap().into_inner();
-    soon("ready", down.message()).await.unwrap().unwrap();
+    with_timeout("ready", down.message()).await.unwrap().unwrap();
     let _silent = host.await.unwrap();
 
-    let other = &scene.cluster.nodes[(scene.gateway + 1) % 3];
-    let runners = vec![observation(&scene.order, 2, v1::RunnerState::Running)];
-    let back = scene.host.connect_as(other, v1::Hello { runners, ..scene.host.hello() }).await;
-    let told = soon("the viewer's news", down.message()).await.unwrap_err();
-    assert_eq!(told.code(), tonic::Code::Unavailable, "{told}");
+    let other = &fixture.cluster.nodes[(fixture.gateway + 1) % 3];
+    let runners = vec![observation(&fixture.order, 2, v1::RunnerState::Running)];
+    let back = fixture.host.connect_as(other, v1::Hello { runners, ..fixture.host.hello() }).await;
+    let status_error = with_timeout("the viewer's news", down.message()).await.unwrap_err();
+    assert_eq!(status_error.code(), tonic::Code::Unavailable, "{status_error}");
 
     let alive = back.quic.clone();
     let host = tokio::spawn(async move {
         let screen = v1::GetScreenResponse { title: "here".into(), ..Default::default() };
         HostStream::accept(&alive).await.reply(host_stream_reply::Reply::Screen(screen)).await;
     });
-    let screen = soon("the screen", client.terminal.get_screen(v1::GetScreenRequest { runner })).await;
+    let screen =
+        with_timeout("the screen", client.terminal.get_screen(v1::GetScreenRequest { runner })).await;
     assert_eq!(screen.unwrap().into_inner().title, "here");
     host.await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn users_and_strangers_may_not_speak_for_nodes() {
+async fn a_user_may_not_call_the_peer_service() {
     let cluster = Cluster::start(1).await;
     let node = &cluster.nodes[0];
     let config = stratavore_certs::tls::grpc_client(&node.admin()).unwrap();
@@ -267,13 +272,13 @@ async fn users_and_strangers_may_not_speak_for_nodes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p17_a_gateway_without_quorum_pushes_nothing_and_advises_to_leave() {
-    let mut scene = Scene::new().await;
+    let mut fixture = Fixture::new().await;
     for index in 0..3 {
-        if index != scene.gateway {
-            scene.cluster.nodes[index].halt().await;
+        if index != fixture.gateway {
+            fixture.cluster.nodes[index].halt().await;
         }
     }
-    let advice = scene
+    let advice = fixture
         .agent
         .wait_for(|message| match message {
             node_message::Message::GoAway(go_away) => Some(go_away),
@@ -281,18 +286,18 @@ async fn p17_a_gateway_without_quorum_pushes_nothing_and_advises_to_leave() {
         })
         .await;
     assert_eq!(advice.code, "no_leader");
-    assert!(scene.agent.quic.close_reason().is_none(), "connections stay");
-    let mut client = scene.cluster.client(scene.gateway).await;
-    let screen = v1::GetScreenRequest { runner: scene.order.runner.clone() };
+    assert!(fixture.agent.quic.close_reason().is_none(), "connections stay");
+    let mut client = fixture.cluster.client(fixture.gateway).await;
+    let screen = v1::GetScreenRequest { runner: fixture.order.runner.clone() };
     client.terminal.get_screen(screen).await.unwrap_err();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p18_a_removed_host_is_cut_off_wherever_it_is_connected() {
-    let mut scene = Scene::new().await;
+    let mut fixture = Fixture::new().await;
     let remove = v1::RemoveHostRequest { request_id: request_id(), host: "h1".into(), force: true };
-    scene.elsewhere().await.hosts.remove_host(remove).await.unwrap();
-    let removed = scene
+    fixture.elsewhere().await.hosts.remove_host(remove).await.unwrap();
+    let removed = fixture
         .agent
         .wait_for(|message| match message {
             node_message::Message::Removed(removed) => Some(removed),
@@ -301,9 +306,9 @@ async fn p18_a_removed_host_is_cut_off_wherever_it_is_connected() {
         .await;
     assert!(!removed.reason.is_empty());
     eventually("the refusal everywhere", || async {
-        for node in scene.cluster.running() {
+        for node in fixture.cluster.running() {
             // The handshake may succeed on this side before the verdict arrives.
-            if let Ok(quic) = scene.host.quic(node.at.quic).await
+            if let Ok(quic) = fixture.host.quic(node.at.quic).await
                 && tokio::time::timeout(std::time::Duration::from_secs(5), quic.closed()).await.is_err()
             {
                 return None;

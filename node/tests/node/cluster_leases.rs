@@ -1,4 +1,7 @@
-//! Leases over several nodes: unresponsive hosts are fenced, and their replaceable runners are replaced (P7, P8, P13).
+//! Tests what the cluster does when a host stops renewing its lease. A `stop` runner ends itself after its "hold" without contact. After
+//! that time the cluster "fences" the host: it ends the host epoch (the host's current admission), treats the `stop` runners as dead
+//! ("covered") and starts them elsewhere. A kept runner is only marked lost. A lease is "bounded" once the agent has confirmed that its
+//! runners have deadlines. Numbers such as P7 name rules in docs/protocol.md.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -13,11 +16,11 @@ use crate::cluster::Cluster;
 use crate::fake_agent::{Agent, Host, observation};
 use crate::harness::{Node, eventually};
 
-/// A lease that a test can wait for.
+/// A lease short enough for a test to wait for.
 const TTL_MS: u64 = 3_000;
 const HOLD_MS: u64 = 5_000;
 
-fn short(config: &mut stratavore_node::config::Config) {
+fn short_leases(config: &mut stratavore_node::config::Config) {
     config.lease.ttl_ms = TTL_MS;
     config.lease.renew_ms = 500;
     config.lease.kill_grace_ms = 100;
@@ -25,10 +28,10 @@ fn short(config: &mut stratavore_node::config::Config) {
     config.lease.hold_max_ms = 20_000;
 }
 
-/// An agent whose renewals report that its shims hold deadlines; it keeps renewing until it falls silent.
+/// A fake agent that renews its lease in the background until `fall_silent`. Its renewals confirm that its runners have deadlines.
 struct Renewing {
     agent: Agent,
-    say: mpsc::Sender<agent_message::Message>,
+    sender: mpsc::Sender<agent_message::Message>,
     renewals: JoinHandle<()>,
 }
 
@@ -38,12 +41,12 @@ impl Renewing {
         let (unused, _) = agent.quic.open_bi().await.unwrap();
         let mut control = std::mem::replace(&mut agent.send, unused);
         let (renewal, phase) = (agent.renewal(), agent.phase.clone());
-        let (say, mut said) = mpsc::channel(16);
+        let (sender, mut outgoing) = mpsc::channel(16);
         let renewals = tokio::spawn(async move {
             for n in 0.. {
                 let bounded_phase = phase.load(Ordering::SeqCst);
                 let renewal = v1::Renewal { b0_ns: 1_000 + n, bounded_phase, ..renewal.clone() };
-                let pause = tokio::time::timeout(Duration::from_millis(100), said.recv()).await;
+                let pause = tokio::time::timeout(Duration::from_millis(100), outgoing.recv()).await;
                 let message = match pause {
                     Ok(Some(message)) => message,
                     Ok(None) => return,
@@ -55,16 +58,16 @@ impl Renewing {
                 }
             }
         });
-        Self { agent, say, renewals }
+        Self { agent, sender, renewals }
     }
 
     async fn report(&mut self, observation: v1::Observation) {
         let observed = v1::Observed { runners: vec![observation], full: false, seen: None };
-        self.say.send(agent_message::Message::Observed(observed)).await.unwrap();
+        self.sender.send(agent_message::Message::Observed(observed)).await.unwrap();
         self.agent.acknowledged().await;
     }
 
-    /// From here on nothing is heard of it, though it still listens.
+    /// Stops the renewals and returns the time. The agent still receives messages.
     fn fall_silent(&self) -> Instant {
         self.renewals.abort();
         Instant::now()
@@ -81,7 +84,8 @@ fn launch(project: &str) -> v1::LaunchRunnersRequest {
     v1::LaunchRunnersRequest { spec: Some(spec), ..crate::client::launch(project, 1) }
 }
 
-async fn bounded(node: &Node, host: &str) {
+/// Waits until the cluster knows that the host's runners have deadlines. Before that it cannot fence the host.
+async fn wait_for_bounded_lease(node: &Node, host: &str) {
     eventually("the bounded lease (P13)", || async {
         let bound = node.raft().read(|state| {
             state.hosts().find(|record| record.name.to_string() == host).map(|record| record.lease.bound)
@@ -91,31 +95,31 @@ async fn bounded(node: &Node, host: &str) {
     .await;
 }
 
-/// Sets whether `others` accepts new runners, so that launches go elsewhere.
-async fn only(client: &mut Client, others: &str, cordoned: bool) {
-    let request = v1::SetHostCordonRequest { request_id: request_id(), host: others.into(), cordoned };
+/// Sets whether a host is cordoned, that is, takes no new runners.
+async fn set_cordon(client: &mut Client, host_name: &str, cordoned: bool) {
+    let request = v1::SetHostCordonRequest { request_id: request_id(), host: host_name.into(), cordoned };
     client.hosts.set_host_cordon(request).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p7_p8_a_silent_host_is_fenced_after_its_hold_and_its_stop_runner_placed_under_a_higher_epoch() {
-    let cluster = Cluster::start_with(3, short).await;
+    let cluster = Cluster::start_with(3, short_leases).await;
     let mut client: Client = cluster.client(1).await;
     client.project("demo").await;
     let one = Host::join(&cluster.nodes[0], "h1").await;
     let two = Host::join(&cluster.nodes[0], "h2").await;
     let mut first = Renewing::of(one.connect(&cluster.nodes[0]).await).await;
     let second = Renewing::of(two.connect(&cluster.nodes[2]).await).await;
-    bounded(&cluster.nodes[0], "h1").await;
-    bounded(&cluster.nodes[0], "h2").await;
-    only(&mut client, "h2", true).await;
+    wait_for_bounded_lease(&cluster.nodes[0], "h1").await;
+    wait_for_bounded_lease(&cluster.nodes[0], "h2").await;
+    set_cordon(&mut client, "h2", true).await;
     let launched = client.runners.launch_runners(launch("demo")).await.unwrap().into_inner();
     let id = launched.runners[0].id.clone();
     let order = first.agent.order(&id, v1::Want::Run).await;
     let start = order.start.clone().unwrap();
     assert_eq!((start.keep, start.hold_ms), (false, HOLD_MS));
     first.report(observation(&order, 1, v1::RunnerState::Running)).await;
-    only(&mut client, "h2", false).await;
+    set_cordon(&mut client, "h2", false).await;
     let silent = first.fall_silent();
     let replaced = eventually("the replacement", || async {
         let runner = cluster.client(1).await.runner(&id).await;
@@ -125,9 +129,9 @@ async fn p7_p8_a_silent_host_is_fenced_after_its_hold_and_its_stop_runner_placed
     assert!(silent.elapsed().as_millis() >= u128::from(HOLD_MS), "{:?}", silent.elapsed());
     assert!(replaced.epoch.unwrap().index > order.epoch.unwrap().index, "{replaced:?}");
 
-    // P3: the fenced host is told what is covered, and gets a new epoch only when that is dead.
+    // The node names the covered runners, and gives the host a new epoch only when it no longer reports them as running (rule P3).
     let alive = v1::Hello { runners: vec![observation(&order, 2, v1::RunnerState::Running)], ..one.hello() };
-    let mut again = one.greet(&cluster.nodes[1], alive).await;
+    let mut again = one.send_hello(&cluster.nodes[1], alive).await;
     match again.next().await {
         node_message::Message::Refused(refused) => {
             assert_eq!((refused.code.as_str(), refused.covered.len()), ("fenced", 1));
@@ -143,7 +147,7 @@ async fn p7_p8_a_silent_host_is_fenced_after_its_hold_and_its_stop_runner_placed
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p9_a_kept_runner_of_a_silent_host_is_lost_and_never_replaced() {
-    let cluster = Cluster::start_with(1, short).await;
+    let cluster = Cluster::start_with(1, short_leases).await;
     let mut client = cluster.client(0).await;
     client.project("demo").await;
     let one = Host::join(&cluster.nodes[0], "h1").await;
@@ -153,7 +157,7 @@ async fn p9_a_kept_runner_of_a_silent_host_is_lost_and_never_replaced() {
     first.report(observation(&order, 1, v1::RunnerState::Running)).await;
     let two = Host::join(&cluster.nodes[0], "h2").await;
     let second = Renewing::of(two.connect(&cluster.nodes[0]).await).await;
-    bounded(&cluster.nodes[0], "h1").await;
+    wait_for_bounded_lease(&cluster.nodes[0], "h1").await;
     let silent = first.fall_silent();
     eventually("the loss, for longer than a hold", || async {
         let lost = client.clone().runner(&id).await.state() == v1::RunnerState::Lost;

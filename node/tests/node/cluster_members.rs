@@ -1,4 +1,5 @@
-//! Nodes join, vote in odd numbers, serve every request, come and go (P21).
+//! Tests cluster membership: nodes join, stop and are removed, the number of voters stays odd, and every node serves every request (rule
+//! P21 in docs/protocol.md).
 
 use stratavore_certs::{Credentials, KeyPair, Role};
 use stratavore_model::command::RemoveNode;
@@ -11,10 +12,10 @@ use stratavore_proto::v1;
 
 use crate::client::{Client, join, join_request, reason, request_id};
 use crate::cluster::Cluster;
-use crate::harness::{Node, eventually, options, soon};
+use crate::harness::{Node, eventually, options, with_timeout};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_a_second_node_learns_and_a_third_makes_both_voters() {
+async fn p21_a_second_node_is_a_learner_until_a_third_makes_both_voters() {
     let mut cluster = Cluster { nodes: vec![Node::start().await] };
     let second = cluster.add().await;
     let learner = |node: &Node| {
@@ -54,7 +55,7 @@ async fn any_node_serves_any_request_and_reads_what_another_wrote() {
     let follower = cluster.follower().await;
     let token = cluster.client(follower).await.token(Role::Host, 0).await;
     let key = KeyPair::generate().unwrap();
-    // A lost answer, asked for again at another node.
+    // Repeat the join at another node, as a client does when the answer was lost.
     let first = join(&cluster.nodes[follower], &token, join_request(&token, &key)).await.unwrap();
     let leader = cluster.leader().await;
     let again = join(&cluster.nodes[leader], &token, join_request(&token, &key)).await.unwrap();
@@ -72,8 +73,10 @@ async fn a_mutation_outlives_the_death_of_the_leader_under_one_request_id() {
     client.project("demo").await;
     cluster.nodes[leader].halt().await;
     let request = crate::client::launch("demo", 1);
-    let first =
-        soon("the launch", client.runners.launch_runners(request.clone())).await.unwrap().into_inner();
+    let first = with_timeout("the launch", client.runners.launch_runners(request.clone()))
+        .await
+        .unwrap()
+        .into_inner();
     let again = client.runners.launch_runners(request).await.unwrap().into_inner();
     assert_eq!(first.runners[0].id, again.runners[0].id);
     assert_ne!(cluster.leader().await, leader);
@@ -111,7 +114,7 @@ async fn remove(cluster: &Cluster, node: u64) {
     let entry = Entry {
         actor: Actor::User("admin".parse().unwrap()),
         request_id: Some(uuid::Uuid::now_v7()),
-        at: Millis(u64::try_from(uuid_millis()).unwrap()),
+        at: Millis(u64::try_from(now_millis()).unwrap()),
         term: None,
         command: Command::RemoveNode(RemoveNode { node: NodeId(node) }),
     };
@@ -119,7 +122,7 @@ async fn remove(cluster: &Cluster, node: u64) {
     assert_eq!(applied.reply.rejected(), None);
 }
 
-fn uuid_millis() -> u128 {
+fn now_millis() -> u128 {
     std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_millis()
 }
 
@@ -134,9 +137,9 @@ async fn p21_a_dead_voter_is_exchanged_for_a_learner_and_a_removed_node_says_so_
     cluster.nodes[2].halt().await;
     remove(&cluster, 3).await;
     cluster.await_voters(&[1, 2, 4]).await;
-    // Started again, it learns it from the others: its certificate is refused.
+    // After a restart the node learns of its removal, because the others refuse its certificate.
     cluster.nodes[2].start_again().await;
-    let failure = soon("the end of the removed node", cluster.nodes[2].failed()).await;
+    let failure = with_timeout("the end of the removed node", cluster.nodes[2].failed()).await;
     assert_eq!(failure.code, Code::Removed, "{failure}");
     cluster.nodes[2].halt().await;
     let dir = cluster.nodes[2].dir.path();
@@ -150,7 +153,7 @@ async fn a_living_node_that_is_removed_leaves_and_ends() {
     let follower = cluster.follower().await;
     let id = follower as u64 + 1;
     remove(&cluster, id).await;
-    let failure = soon("the end of the removed node", cluster.nodes[follower].failed()).await;
+    let failure = with_timeout("the end of the removed node", cluster.nodes[follower].failed()).await;
     assert_eq!(failure.code, Code::Removed, "{failure}");
     cluster.nodes[follower].halt().await;
     let leader = cluster.leader().await;
@@ -194,7 +197,7 @@ async fn a_token_for_something_else_or_a_directory_in_use_is_refused() {
     assert_eq!(failure.code, Code::Permission, "{failure}");
 }
 
-/// One node's certificate at another node's address: the dialling node must not mistake it for the intended one.
+/// Node 2 answers at the address where the dialling node expects node 3, and must not be taken for it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_dialled_under_a_wrong_identity_is_refused() {
     let cluster = Cluster::start(3).await;

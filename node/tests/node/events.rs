@@ -1,14 +1,14 @@
-//! The event log: history, live, resumed, filtered.
+//! Tests subscriptions to the event log: past events, new events, resuming after an event, and filters.
 
 use stratavore_proto::v1;
 
 use crate::client::Client;
-use crate::harness::{Node, soon};
+use crate::harness::{Node, with_timeout};
 
 async fn collect(client: &mut Client, request: v1::SubscribeEventsRequest) -> Vec<v1::Event> {
     let mut stream = client.events.subscribe_events(request).await.unwrap().into_inner();
     let mut events = Vec::new();
-    while let Some(message) = soon("history", stream.message()).await.unwrap() {
+    while let Some(message) = with_timeout("history", stream.message()).await.unwrap() {
         assert!(message.gap.is_none());
         events.extend(message.events);
     }
@@ -42,14 +42,14 @@ async fn history_is_whole_ordered_and_can_be_resumed_anywhere() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_sees_what_comes_and_survives_a_restart_by_its_cursor() {
+async fn a_subscriber_gets_new_events_and_resumes_after_a_node_restart() {
     let mut node = Node::start().await;
     let mut client = Client::admin(&node).await;
     client.project("one").await;
     let follow = v1::SubscribeEventsRequest { follow: true, ..Default::default() };
     let mut live = client.events.subscribe_events(follow).await.unwrap().into_inner();
     client.launch("one", 1).await;
-    let first = soon("a live event", live.message()).await.unwrap().unwrap().events[0].clone();
+    let first = with_timeout("a live event", live.message()).await.unwrap().unwrap().events[0].clone();
     assert_eq!(first.r#type, "runner.launched");
 
     node.stop().await;
@@ -60,7 +60,7 @@ async fn a_follower_sees_what_comes_and_survives_a_restart_by_its_cursor() {
     client.launch("one", 1).await;
     let mut launched = 0;
     while launched < 1 {
-        let message = soon("an event after the restart", live.message()).await.unwrap().unwrap();
+        let message = with_timeout("an event after the restart", live.message()).await.unwrap().unwrap();
         assert!(message.gap.is_none());
         assert!(message.events.iter().all(|event| position(event) > position(&first)));
         launched += message.events.iter().filter(|event| event.r#type == "runner.launched").count();

@@ -1,4 +1,5 @@
-//! An agent that does what a test tells it: the protocol without any process.
+//! A fake agent that tests control. It speaks the agent protocol to a node but starts no processes. It sends a hello and gets a welcome;
+//! then it receives orders about runners, reports their state, and renews its lease, which the node answers with grants.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use stratavore_proto::v1::{self, AgentMessage, NodeMessage, agent_message, node_
 use tokio::sync::mpsc;
 
 use crate::client;
-use crate::harness::{Node, soon};
+use crate::harness::{Node, with_timeout};
 
 static CONNECTIONS: AtomicU64 = AtomicU64::new(1);
 
@@ -60,13 +61,13 @@ impl Host {
         endpoint.connect(at, tls::SERVER_NAME).unwrap().await
     }
 
-    /// A connection that has been welcomed.
+    /// Connects, sends the default hello and waits for the welcome.
     pub(crate) async fn connect(&self, node: &Node) -> Agent {
         self.connect_as(node, self.hello()).await
     }
 
     pub(crate) async fn connect_as(&self, node: &Node, hello: v1::Hello) -> Agent {
-        let mut agent = self.greet(node, hello).await;
+        let mut agent = self.send_hello(node, hello).await;
         match agent.next().await {
             node_message::Message::Welcome(welcome) => {
                 agent.host_epoch = welcome.host_epoch;
@@ -77,15 +78,15 @@ impl Host {
         agent
     }
 
-    /// A connection that has said hello.
-    pub(crate) async fn greet(&self, node: &Node, hello: v1::Hello) -> Agent {
-        let quic = soon("agent handshake", self.quic(node.at.quic)).await.unwrap();
+    /// Connects and sends `hello`, without waiting for the answer.
+    pub(crate) async fn send_hello(&self, node: &Node, hello: v1::Hello) -> Agent {
+        let quic = with_timeout("agent handshake", self.quic(node.at.quic)).await.unwrap();
         let (send, recv) = quic.open_bi().await.unwrap();
         let phase = Arc::new(AtomicU64::new(0));
         let (forward, messages) = mpsc::unbounded_channel();
         tokio::spawn(read(FrameReader::new(recv), forward, phase.clone()));
         let mut agent = Agent { quic, send, messages, phase, host_epoch: None, welcome: None };
-        agent.say(agent_message::Message::Hello(hello)).await;
+        agent.send_message(agent_message::Message::Hello(hello)).await;
         agent
     }
 }
@@ -95,13 +96,14 @@ pub(crate) struct Agent {
     pub(crate) quic: quinn::Connection,
     pub(crate) send: quinn::SendStream,
     pub(crate) messages: mpsc::UnboundedReceiver<node_message::Message>,
-    /// P13: that of the newest bounding grant, 0 before the first.
+    /// The phase number of the newest "bounding" grant, or 0 before the first. Such a grant gives deadlines back to a host that had none,
+    /// and the agent confirms it by repeating this number (rule P13 in docs/protocol.md).
     pub(crate) phase: Arc<AtomicU64>,
     pub(crate) host_epoch: Option<v1::Epoch>,
     pub(crate) welcome: Option<v1::Welcome>,
 }
 
-/// Reads to the end, whether anybody asks for the messages or not.
+/// Forwards the node's messages until the stream ends, so that `phase` is current even if the test reads none of them.
 async fn read(
     mut reader: FrameReader<quinn::RecvStream>,
     forward: mpsc::UnboundedSender<node_message::Message>,
@@ -118,12 +120,12 @@ async fn read(
 }
 
 impl Agent {
-    pub(crate) async fn say(&mut self, message: agent_message::Message) {
+    pub(crate) async fn send_message(&mut self, message: agent_message::Message) {
         frame::write(&mut self.send, &AgentMessage { message: Some(message) }).await.unwrap();
     }
 
     pub(crate) async fn next(&mut self) -> node_message::Message {
-        soon("a frame", self.messages.recv()).await.expect("stream ended")
+        with_timeout("a frame", self.messages.recv()).await.expect("stream ended")
     }
 
     /// The next frame of one kind; others are skipped.
@@ -136,7 +138,7 @@ impl Agent {
         }
     }
 
-    /// The next order that says something about runners.
+    /// Waits for the next non-empty list of orders.
     pub(crate) async fn orders(&mut self) -> v1::Desired {
         self.wait_for(|message| match message {
             node_message::Message::Desired(desired) if !desired.runners.is_empty() => Some(desired),
@@ -158,7 +160,7 @@ impl Agent {
 
     pub(crate) async fn report(&mut self, observations: Vec<v1::Observation>) {
         let observed = v1::Observed { runners: observations, full: false, seen: None };
-        self.say(agent_message::Message::Observed(observed)).await;
+        self.send_message(agent_message::Message::Observed(observed)).await;
     }
 
     pub(crate) async fn acknowledged(&mut self) -> Vec<v1::ObservedKey> {
@@ -174,7 +176,7 @@ impl Agent {
     }
 }
 
-/// What a shim would say.
+/// Builds a report that the runner of the order `line` is in `state`. A higher `rev` marks a newer report.
 pub(crate) fn observation(line: &v1::DesiredRunner, rev: u64, state: v1::RunnerState) -> v1::Observation {
     v1::Observation {
         runner: line.runner.clone(),
@@ -188,7 +190,7 @@ pub(crate) fn observation(line: &v1::DesiredRunner, rev: u64, state: v1::RunnerS
     }
 }
 
-/// A report that the command exited successfully.
+/// A report that the command exited with code 7.
 pub(crate) fn exited(line: &v1::DesiredRunner, rev: u64) -> v1::Observation {
     v1::Observation {
         exit: Some(v1::Exit { code: Some(7), reason: "exited".into(), ..Default::default() }),

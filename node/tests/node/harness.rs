@@ -1,4 +1,4 @@
-//! A node that a test starts, stops and starts again.
+//! A test fixture that runs one node in this process, with its own directory and ports, and can stop and restart it.
 
 use std::fs::File;
 use std::future::Future;
@@ -18,15 +18,16 @@ use stratavore_settings::context::{Context, Contexts};
 
 use crate::client::Client;
 
-/// Far beyond what a loaded machine needs; reached only by a test that fails.
+/// The limit for every wait. It is far longer than a loaded machine needs, so only a failing test reaches it.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Ports that one process of tests takes from.
+/// The size of the block of ports that one test process reserves.
 const BLOCK: u16 = 200;
-/// Blocks above 10,000. Above them are the ports of the black-box tests, and above those the ones that the kernel assigns.
+/// The number of blocks, starting at port 10,000. Higher ports belong to the black-box tests and to the kernel's ephemeral range.
 const BLOCKS: u16 = 50;
 
-/// The first port of a block that this process owns until it exits, since the port of a stopped node looks free to other processes.
+/// The lock file and the first port of this process's block. The lock is held until exit, since the port of a stopped node looks free to
+/// other processes.
 static PORTS: LazyLock<(File, u16)> = LazyLock::new(|| {
     let locks =
         std::env::temp_dir().join(format!("stratavore-node-ports-{}", rustix::process::getuid().as_raw()));
@@ -79,8 +80,9 @@ pub(crate) fn options(dir: &Path, config: &Config) -> Options {
     Options { data_dir: dir.to_owned(), config: config.clone(), advertise: None, peers: Vec::new() }
 }
 
-/// A cluster on free ports, not running. Another test may take a port in between, so this may have to be repeated.
-pub(crate) async fn made(config: &Config) -> tempfile::TempDir {
+/// Initialises a data directory for a new cluster without starting its node. Another process may take a port before the node starts, so
+/// callers may have to retry.
+pub(crate) async fn init_cluster_dir(config: &Config) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     init::init(dir.path(), &"127.0.0.1".parse().unwrap(), config).await.unwrap();
     dir
@@ -96,7 +98,7 @@ impl Node {
         loop {
             let mut config = config();
             change(&mut config);
-            let dir = made(&config).await;
+            let dir = init_cluster_dir(&config).await;
             match Box::pin(Server::start(options(dir.path(), &config))).await {
                 Ok(server) => return Self { at: server.addresses(), dir, config, server: Some(server) },
                 Err(Failure { code: Code::Conflict, .. }) => {}
@@ -105,7 +107,7 @@ impl Node {
         }
     }
 
-    /// A node that has joined the cluster of `first` by way of `through`, and runs.
+    /// Starts a node that joins the cluster of `first` through the node `through`.
     pub(crate) async fn joined(first: &Self, through: &Self) -> Self {
         let mut config = Config { lease: first.config.lease.clone(), ..config() };
         config.daemon.reconcile_interval_seconds = first.config.daemon.reconcile_interval_seconds;
@@ -137,7 +139,7 @@ impl Node {
         self.server.as_mut().unwrap().failed().await
     }
 
-    /// As a crash looks to the others.
+    /// Stops the node abruptly, which looks like a crash to the other nodes.
     pub(crate) async fn halt(&mut self) {
         self.server.take().unwrap().halt().await;
     }
@@ -175,7 +177,7 @@ impl Node {
     }
 }
 
-/// Asks until there is an answer.
+/// Calls `ask` until it returns a value, and fails the test after [`TIMEOUT`].
 pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(
     what: &str,
     mut ask: impl FnMut() -> F,
@@ -191,7 +193,7 @@ pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(
     tokio::time::timeout(TIMEOUT, asking).await.unwrap_or_else(|_| panic!("{what} did not happen"))
 }
 
-/// Bounds a wait for something that a test expects.
-pub(crate) async fn soon<T>(what: &str, wait: impl Future<Output = T>) -> T {
+/// Awaits `wait`, and fails the test after [`TIMEOUT`].
+pub(crate) async fn with_timeout<T>(what: &str, wait: impl Future<Output = T>) -> T {
     tokio::time::timeout(TIMEOUT, wait).await.unwrap_or_else(|_| panic!("{what} did not happen"))
 }

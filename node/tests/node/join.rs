@@ -1,4 +1,4 @@
-//! Tokens: single use, bound to a role and a time, and a lost answer costs nothing.
+//! Tests join tokens: each admits one key, in one role, until it expires, and the same key may retry after a lost answer.
 
 use stratavore_certs::{Credentials, JoinToken, KeyPair, Role, SpkiHash};
 use stratavore_proto::v1;
@@ -32,7 +32,7 @@ async fn expired_revoked_foreign_and_wrong_tokens_are_refused_with_the_reason() 
 
     let expired = admin.token(Role::Host, 1).await;
     let status = eventually("the expiry", || async {
-        // Time in state moves with entries only: a new token is one.
+        // The cluster's clock advances only with log entries, so create another token to add one.
         let another = Client::admin(&node).await.token(Role::User, 0).await;
         drop(another);
         let key = KeyPair::generate().unwrap();

@@ -1,4 +1,4 @@
-//! Nodes in this process, real certificates, real ports on loopback; clients are tonic and quinn.
+//! Integration tests that run nodes in this process, with real certificates and loopback ports. The clients use tonic and quinn.
 
 #![recursion_limit = "256"]
 #![allow(clippy::unwrap_used, reason = "a test says by panicking what went wrong")]

@@ -1,5 +1,5 @@
-//! Tests which peers are admitted, and how they learn of each other: only registered keys are, whatever a CA has signed. Every node that
-//! was ever removed keeps the key of the CA of its time.
+//! Tests that nodes admit only registered keys, whatever a CA has signed. That matters because a removed node keeps the CA's private key,
+//! so the cluster also replaces its CA after a removal. Numbers such as P18 name rules in docs/protocol.md.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ fn forged_by(ca: &Ca, identity: Identity) -> Credentials {
     Credentials::new(ca.certificate_der(), &certificate, key).unwrap()
 }
 
-/// What the port says; in TLS 1.3 that arrives with the first read.
+/// Connects and returns the port's TLS refusal, which in TLS 1.3 arrives with the first read.
 async fn refusal(port: SocketAddr, config: Arc<rustls::ClientConfig>) -> Option<Refusal> {
     let tcp = TcpStream::connect(port).await.unwrap();
     let error = match TlsConnector::from(config).connect(tls::server_name(), tcp).await {
@@ -67,15 +67,15 @@ async fn p18_a_removal_leaves_the_removed_node_with_a_ca_that_nobody_needs() {
     let mut cluster = Cluster { nodes: vec![Node::start().await] };
     let second = cluster.add().await;
     let (name, former) = ca_of(&cluster.nodes[0]);
-    let away = cluster.nodes[0].admin();
+    let user_with_old_ca = cluster.nodes[0].admin();
     let request = v1::RemoveNodeRequest { request_id: request_id(), node: 2, allow_even: false };
     let mut client = cluster.client(0).await;
     let removed = client.cluster.remove_node(request.clone()).await.unwrap().into_inner();
     assert!(removed.changes_ca);
-    // P25: a client that did not get the answer retries.
+    // A client that did not get the answer retries, and gets the same result (rule P25).
     let again = client.cluster.remove_node(request).await.unwrap().into_inner();
     assert_eq!(again.node.unwrap().id, 2);
-    let present = eventually("another CA", || async {
+    let new_ca = eventually("another CA", || async {
         let (_, ca) = ca_of(&cluster.nodes[0]);
         (ca.pin() != former.pin()).then_some(ca)
     })
@@ -84,8 +84,8 @@ async fn p18_a_removal_leaves_the_removed_node_with_a_ca_that_nobody_needs() {
 
     // A client that does not know the new CA is admitted and learns of it; then it trusts no node that the old CA certified.
     let at = cluster.nodes[0].at;
-    let follows = away.trusting(present.certificate_der()).unwrap();
-    for person in [&away, &follows] {
+    let user_with_new_ca = user_with_old_ca.trusting(new_ca.certificate_der()).unwrap();
+    for person in [&user_with_old_ca, &user_with_new_ca] {
         eventually("the node to be believed", || async {
             client::channel(at.grpc, tls::grpc_client(person).unwrap()).await.ok().map(drop)
         })
@@ -100,27 +100,30 @@ async fn p18_a_removal_leaves_the_removed_node_with_a_ca_that_nobody_needs() {
     for identity in others {
         let port = if matches!(identity, Identity::User { .. }) { at.grpc } else { at.raft };
         let forged = forged_by(&former, identity);
-        let said = refusal(port, tls::raft_client(&forged, 1).unwrap()).await;
-        assert_eq!(said, Some(Refusal::UnknownKey), "{}", forged.identity());
+        let refused = refusal(port, tls::raft_client(&forged, 1).unwrap()).await;
+        assert_eq!(refused, Some(Refusal::UnknownKey), "{}", forged.identity());
     }
     let fake = forged_by(&former, Identity::Node { cluster: name, id: 1 });
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let acceptor = TlsAcceptor::from(tls::join_server(&fake).unwrap());
     tokio::spawn(async move { acceptor.accept(listener.accept().await.unwrap().0).await.map(drop) });
-    assert_eq!(refusal(address, tls::grpc_client(&follows).unwrap()).await, Some(Refusal::ForeignServer));
+    assert_eq!(
+        refusal(address, tls::grpc_client(&user_with_new_ca).unwrap()).await,
+        Some(Refusal::ForeignServer)
+    );
 
-    // A new node joins by the new CA, and the old one comes back with both.
+    // A new node joins under the new CA. After a restart the first node still serves clients of both CAs.
     let third = cluster.add().await;
-    assert_eq!(ca_of(&cluster.nodes[third]).1.pin(), present.pin());
+    assert_eq!(ca_of(&cluster.nodes[third]).1.pin(), new_ca.pin());
     cluster.nodes[0].stop().await;
     cluster.nodes[0].start_again().await;
-    for person in [&away, &follows] {
+    for person in [&user_with_old_ca, &user_with_new_ca] {
         client::channel(at.grpc, tls::grpc_client(person).unwrap()).await.unwrap();
     }
 }
 
-/// A node was away while others came, one of which leads now: it hears of them from those that it knows.
+/// Two nodes join while one is down, and one of them becomes the leader. The returning node learns their keys from the nodes that it knows.
 #[tokio::test(flavor = "multi_thread")]
 async fn p21_a_node_that_comes_back_follows_a_leader_that_it_did_not_know() {
     let mut cluster = Cluster::start(3).await;

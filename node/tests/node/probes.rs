@@ -1,4 +1,4 @@
-//! The HTTP port, reflection and health.
+//! Tests a node's monitoring endpoints: `/healthz`, `/readyz` and `/metrics` over HTTP, and gRPC health and reflection.
 
 use std::net::SocketAddr;
 
@@ -8,14 +8,14 @@ use tokio::net::TcpStream;
 
 use crate::client::{self, Client};
 use crate::fake_agent::Host;
-use crate::harness::{Node, eventually, soon};
+use crate::harness::{Node, eventually, with_timeout};
 
 async fn get(at: SocketAddr, path: &str) -> (u16, String) {
     let mut tcp = TcpStream::connect(at).await.unwrap();
     let request = format!("GET {path} HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n");
     tcp.write_all(request.as_bytes()).await.unwrap();
     let mut answer = String::new();
-    soon("an HTTP answer", tcp.read_to_string(&mut answer)).await.unwrap();
+    with_timeout("an HTTP answer", tcp.read_to_string(&mut answer)).await.unwrap();
     let status = answer.split(' ').nth(1).unwrap().parse().unwrap();
     let body = answer.split_once("\r\n\r\n").unwrap().1.to_owned();
     (status, body)
@@ -40,7 +40,7 @@ async fn probes_answer_with_one_line_per_component() {
 #[tokio::test(flavor = "multi_thread")]
 async fn metrics_show_state_and_flow() {
     let node = Node::start().await;
-    // Before there are hosts and projects too.
+    // The endpoint must also work before there are hosts and projects.
     assert_eq!(get(node.at.metrics.unwrap(), "/metrics").await.0, 200);
     let host = Host::join(&node, "h1").await;
     let _agent = host.connect(&node).await;
@@ -89,7 +89,7 @@ fn promtool(text: &str) -> Option<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn health_and_both_reflections_are_served_behind_the_same_door() {
+async fn grpc_health_and_reflection_are_served_on_the_api_port() {
     use tonic_health::pb::health_client::HealthClient;
     use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
     use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;

@@ -1,4 +1,5 @@
-//! What was acknowledged is there after a restart, and agents find the node again.
+//! Tests that acknowledged changes survive a node's restart, and that agents can reconnect. A host keeps its host epoch, which identifies
+//! its current admission to the cluster (rule P3 in docs/protocol.md).
 
 use stratavore_proto::v1;
 

@@ -1,4 +1,7 @@
 //! Tests restoring a node from a backup, and the errors for a program that is too old or a directory that is in use.
+//!
+//! Each restore raises the cluster's incarnation number. To "finalize" is to raise the cluster version after an upgrade, which locks out
+//! older programs. Prefixes such as `p22_` name rules in docs/protocol.md.
 
 use std::path::Path;
 
@@ -51,9 +54,9 @@ async fn p1_p30_a_restored_node_is_another_one_and_what_was_removed_later_stays_
     node.stop().await;
 
     let fresh = tempfile::tempdir().unwrap();
-    let made = restored(&node, &file, fresh.path(), Some(&list)).await.unwrap();
-    assert_eq!((made.node_id, made.incarnation, made.known_to_agents), (2, 2, false));
-    assert_eq!(made.addresses.grpc, node.at.grpc.to_string(), "in the place of the node that made it");
+    let outcome = restored(&node, &file, fresh.path(), Some(&list)).await.unwrap();
+    assert_eq!((outcome.node_id, outcome.incarnation, outcome.known_to_agents), (2, 2, false));
+    assert_eq!(outcome.addresses.grpc, node.at.grpc.to_string(), "in the place of the node that made it");
     let again = restored(&node, &file, fresh.path(), None).await.unwrap_err();
     assert_eq!(again.code, Code::Conflict);
     assert!(again.message().contains("already holds node 2"), "{again}");
@@ -75,14 +78,16 @@ async fn p1_p30_a_restored_node_is_another_one_and_what_was_removed_later_stays_
 }
 
 /// A version that this program does not know.
-const BEYOND: u32 = NEWEST_CLUSTER_VERSION + 96;
+const UNKNOWN_VERSION: u32 = NEWEST_CLUSTER_VERSION + 96;
 
-/// Announces and finalizes [`BEYOND`], in one entry.
-async fn finalized_beyond(node: &Node) {
+/// Makes the node claim support for [`UNKNOWN_VERSION`] and raises the cluster version to it, in one log entry.
+async fn finalize_unknown_version(node: &Node) {
     let addresses = node.raft().read(|state| state.node(NodeId(1)).unwrap().addresses.clone());
-    let set = SetNodeAddress { node: NodeId(1), addresses, version: "9.0.0".into(), max_version: BEYOND };
-    let entries =
-        [Command::SetNodeAddress(set), Command::Finalize(Finalize { version: BEYOND })].map(entry).to_vec();
+    let set =
+        SetNodeAddress { node: NodeId(1), addresses, version: "9.0.0".into(), max_version: UNKNOWN_VERSION };
+    let entries = [Command::SetNodeAddress(set), Command::Finalize(Finalize { version: UNKNOWN_VERSION })]
+        .map(entry)
+        .to_vec();
     let reply = proposed(node, Command::Batch(entries)).await;
     let Reply::Batch(replies) = &reply else { panic!("{reply:?}") };
     assert!(replies.iter().all(|reply| reply.rejected().is_none()), "{replies:?}");
@@ -91,7 +96,7 @@ async fn finalized_beyond(node: &Node) {
 #[tokio::test(flavor = "multi_thread")]
 async fn p22_after_finalize_an_older_program_opens_nothing_and_restores_nothing() {
     let mut node = Node::start().await;
-    finalized_beyond(&node).await;
+    finalize_unknown_version(&node).await;
     let scratch = tempfile::tempdir().unwrap();
     let file = scratch.path().join("backup");
     node.raft().snapshot_to_file(&file, None).await.unwrap();
@@ -108,7 +113,7 @@ async fn p22_after_finalize_an_older_program_opens_nothing_and_restores_nothing(
     assert_eq!(refused.code, Code::Usage);
     assert!(
         refused.message().contains("cluster finalize")
-            && refused.message().contains(&format!("version {BEYOND}")),
+            && refused.message().contains(&format!("version {UNKNOWN_VERSION}")),
         "{refused}"
     );
     let fresh = tempfile::tempdir().unwrap();
@@ -119,7 +124,7 @@ async fn p22_after_finalize_an_older_program_opens_nothing_and_restores_nothing(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_list_of_removed_keys_that_is_none_is_refused_before_anything_is_made() {
+async fn an_invalid_list_of_removed_keys_is_refused_before_anything_is_created() {
     let node = Node::start().await;
     let scratch = tempfile::tempdir().unwrap();
     let (file, list) = (scratch.path().join("backup"), scratch.path().join("list"));

@@ -9,7 +9,7 @@ use crate::client::Client;
 use crate::fake_agent::Host;
 use crate::harness::Node;
 
-/// More than one port has pre-auth slots for.
+/// More connections than a port allows to be waiting for authentication at once.
 const SILENT: usize = 1_200;
 
 async fn silent(port: SocketAddr) -> Vec<TcpStream> {
@@ -21,7 +21,7 @@ async fn silent(port: SocketAddr) -> Vec<TcpStream> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_speaks_gets_in_where_the_silent_have_taken_all_places() {
+async fn active_clients_connect_although_idle_connections_fill_the_handshake_slots() {
     // Both ends are in this process, and the usual limit is too low for that.
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum }).unwrap();

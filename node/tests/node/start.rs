@@ -1,4 +1,4 @@
-//! A node that cannot start says why, with the code that fits.
+//! Tests that a node that cannot start says why, and exits with the right code.
 
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 
@@ -9,12 +9,12 @@ use stratavore_node::program::init;
 use stratavore_node::server::Server;
 use stratavore_settings::{Environment, Sources};
 
-use crate::harness::{Node, config, eventually, made, options};
+use crate::harness::{Node, config, eventually, init_cluster_dir, options};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_taken_port_is_named_for_every_port() {
     let config = config();
-    let dir = made(&config).await;
+    let dir = init_cluster_dir(&config).await;
     let daemon = &config.daemon;
     for (port, flag) in [
         (daemon.grpc_port, "--grpc-port"),
@@ -34,7 +34,7 @@ async fn a_taken_port_is_named_for_every_port() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_nodes_on_one_directory_are_one_too_many() {
+async fn a_second_node_on_the_same_directory_is_refused() {
     let node = Node::start().await;
     let failure = Server::start(options(node.dir.path(), &config())).await.unwrap_err();
     assert_eq!(failure.code, Code::Conflict);
@@ -44,17 +44,17 @@ async fn two_nodes_on_one_directory_are_one_too_many() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_directory_of_another_cluster_is_refused() {
     let (one, two) = (config(), config());
-    let (mine, other) = (made(&one).await, made(&two).await);
+    let (mine, other) = (init_cluster_dir(&one).await, init_cluster_dir(&two).await);
     for name in ["node.crt", "node.key", "ca.crt"] {
         std::fs::copy(other.path().join("pki").join(name), mine.path().join("pki").join(name)).unwrap();
     }
     let failure = Server::start(options(mine.path(), &one)).await.unwrap_err();
     assert_eq!(failure.code, Code::Conflict, "{failure}");
     assert!(failure.message().contains("node.json"), "{failure}");
-    // Its databases under our identity are refused by the storage itself.
+    // The storage layer itself refuses the other cluster's databases when the identity files are ours.
     let (mine, one) = {
         let config = config();
-        (made(&config).await, config)
+        (init_cluster_dir(&config).await, config)
     };
     for name in ["raft-log", "state"] {
         std::fs::remove_dir_all(mine.path().join(name)).unwrap();
@@ -71,13 +71,13 @@ async fn an_empty_or_used_directory_is_told_apart() {
     assert_eq!(failure.code, Code::Usage);
     assert!(failure.next.contains("stratavored init"), "{failure}");
     let config = config();
-    let dir = made(&config).await;
+    let dir = init_cluster_dir(&config).await;
     let again = init::init(dir.path(), &"127.0.0.1".parse().unwrap(), &config).await.unwrap_err();
     assert_eq!(again.code, Code::Conflict);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_flipped_bit_in_the_log_names_the_file_and_the_way_out() {
+async fn a_corrupt_log_is_reported_with_its_path_and_a_next_step() {
     let mut node = Node::start().await;
     let mut client = crate::client::Client::admin(&node).await;
     for n in 0..20 {
@@ -107,10 +107,10 @@ async fn a_flipped_bit_in_the_log_names_the_file_and_the_way_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn init_leaves_what_the_contract_names_and_nothing_is_open_to_others() {
+async fn init_creates_the_expected_files_and_keeps_keys_private() {
     use std::os::unix::fs::PermissionsExt;
     let config = config();
-    let dir = made(&config).await;
+    let dir = init_cluster_dir(&config).await;
     for name in ["node.json", "admin.yaml", "pki/ca.crt", "pki/node.crt", "pki/node.key", "raft-log", "state"]
     {
         assert!(dir.path().join(name).exists(), "{name} is missing");

@@ -1,4 +1,5 @@
-//! Terminals through the node: bytes pass both ways, refusals keep their reason, and ends arrive.
+//! Tests terminal requests that a node relays between a client (the viewer) and a fake agent: bytes pass both ways, the host's refusals
+//! keep their reason, and either side's end reaches the other.
 
 use stratavore_proto::frame::{self, FrameReader};
 use stratavore_proto::v1::{
@@ -11,17 +12,17 @@ use tonic::Code;
 
 use crate::client::{Client, reason, request_id};
 use crate::fake_agent::{Agent, Host, exited, observation};
-use crate::harness::{Node, eventually, soon};
+use crate::harness::{Node, eventually, with_timeout};
 
 /// A node, a host and a running runner.
-struct Scene {
+struct Fixture {
     node: Node,
     agent: Agent,
     client: Client,
     order: v1::DesiredRunner,
 }
 
-impl Scene {
+impl Fixture {
     async fn new() -> Self {
         let node = Node::start().await;
         let host = Host::join(&node, "h1").await;
@@ -34,10 +35,10 @@ impl Scene {
     }
 
     async fn running() -> Self {
-        let mut scene = Box::pin(Self::new()).await;
-        scene.agent.report(vec![observation(&scene.order, 1, v1::RunnerState::Running)]).await;
-        scene.agent.acknowledged().await;
-        scene
+        let mut fixture = Box::pin(Self::new()).await;
+        fixture.agent.report(vec![observation(&fixture.order, 1, v1::RunnerState::Running)]).await;
+        fixture.agent.acknowledged().await;
+        fixture
     }
 }
 
@@ -50,9 +51,9 @@ pub(crate) struct HostStream {
 
 impl HostStream {
     pub(crate) async fn accept(quic: &quinn::Connection) -> Self {
-        let (send, recv) = soon("a stream of the gateway", quic.accept_bi()).await.unwrap();
+        let (send, recv) = with_timeout("a stream of the gateway", quic.accept_bi()).await.unwrap();
         let mut reader = FrameReader::new(recv);
-        let header: StreamHeader = soon("its header", reader.next()).await.unwrap().unwrap();
+        let header: StreamHeader = with_timeout("its header", reader.next()).await.unwrap().unwrap();
         Self { send, reader, header: header.request.unwrap() }
     }
 
@@ -81,9 +82,9 @@ pub(crate) fn input(bytes: &[u8]) -> v1::AttachRequest {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_attach_carries_bytes_both_ways_and_ends_with_the_exit() {
-    let mut scene = Scene::running().await;
-    let quic = scene.agent.quic.clone();
-    let runner = scene.order.runner.clone();
+    let mut fixture = Fixture::running().await;
+    let quic = fixture.agent.quic.clone();
+    let runner = fixture.order.runner.clone();
     let host = tokio::spawn(async move {
         let mut stream = HostStream::accept(&quic).await;
         let stream_header::Request::Attach(header) = stream.header.clone() else { panic!("no attach") };
@@ -92,9 +93,9 @@ async fn an_attach_carries_bytes_both_ways_and_ends_with_the_exit() {
         stream
             .attached(attach_response::Message::Ready(v1::AttachReady { driver: true, ..Default::default() }))
             .await;
-        let typed: v1::AttachRequest = soon("typing", stream.reader.next()).await.unwrap().unwrap();
+        let typed: v1::AttachRequest = with_timeout("typing", stream.reader.next()).await.unwrap().unwrap();
         assert_eq!(typed, input(b"ls\n"));
-        // More than every window and queue on the way holds.
+        // Send more than all flow-control windows and queues between host and client hold.
         for n in 0..200u64 {
             let data = vec![u8::try_from(n % 256).unwrap(); 32 * 1024];
             let output = v1::AttachOutput { data: data.into(), offset: n * 32 * 1024, stderr: false };
@@ -103,16 +104,16 @@ async fn an_attach_carries_bytes_both_ways_and_ends_with_the_exit() {
         let exit = v1::AttachExit { exit: Some(v1::Exit { code: Some(3), ..Default::default() }) };
         stream.attached(attach_response::Message::Exit(exit)).await;
         stream.send.finish().unwrap();
-        soon("the end", stream.send.stopped()).await.ok();
+        with_timeout("the end", stream.send.stopped()).await.ok();
     });
     let (up, requests) = mpsc::channel(4);
     up.send(open(&runner)).await.unwrap();
-    let mut down = scene.client.terminal.attach(ReceiverStream::new(requests)).await.unwrap().into_inner();
-    let ready = soon("ready", down.message()).await.unwrap().unwrap().message.unwrap();
+    let mut down = fixture.client.terminal.attach(ReceiverStream::new(requests)).await.unwrap().into_inner();
+    let ready = with_timeout("ready", down.message()).await.unwrap().unwrap().message.unwrap();
     assert!(matches!(ready, attach_response::Message::Ready(ready) if ready.driver));
     up.send(input(b"ls\n")).await.unwrap();
     let (mut next, mut code) = (0, None);
-    while let Some(message) = soon("output", down.message()).await.unwrap() {
+    while let Some(message) = with_timeout("output", down.message()).await.unwrap() {
         match message.message.unwrap() {
             attach_response::Message::Output(output) => {
                 assert_eq!(output.offset, next);
@@ -128,33 +129,33 @@ async fn an_attach_carries_bytes_both_ways_and_ends_with_the_exit() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_viewer_that_goes_away_ends_its_stream_at_the_host() {
-    let mut scene = Scene::running().await;
+    let mut fixture = Fixture::running().await;
     let (up, requests) = mpsc::channel(4);
-    up.send(open(&scene.order.runner)).await.unwrap();
-    let down = scene.client.terminal.attach(ReceiverStream::new(requests)).await.unwrap();
-    let mut stream = HostStream::accept(&scene.agent.quic).await;
+    up.send(open(&fixture.order.runner)).await.unwrap();
+    let down = fixture.client.terminal.attach(ReceiverStream::new(requests)).await.unwrap();
+    let mut stream = HostStream::accept(&fixture.agent.quic).await;
     drop((up, down));
-    soon("STOP_SENDING", stream.send.stopped()).await.unwrap();
-    let rest = soon("the end of the typing", stream.reader.next::<v1::AttachRequest>()).await;
+    with_timeout("STOP_SENDING", stream.send.stopped()).await.unwrap();
+    let rest = with_timeout("the end of the typing", stream.reader.next::<v1::AttachRequest>()).await;
     assert!(!matches!(rest, Ok(Some(_))), "{rest:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_attach_waits_for_a_start_that_is_under_way() {
-    let mut scene = Scene::new().await;
+    let mut fixture = Fixture::new().await;
     let (up, requests) = mpsc::channel(4);
-    up.send(open(&scene.order.runner)).await.unwrap();
-    let mut terminal = scene.client.terminal.clone();
+    up.send(open(&fixture.order.runner)).await.unwrap();
+    let mut terminal = fixture.client.terminal.clone();
     let attaching = tokio::spawn(async move { terminal.attach(ReceiverStream::new(requests)).await });
-    scene.agent.report(vec![observation(&scene.order, 1, v1::RunnerState::Running)]).await;
-    let stream = HostStream::accept(&scene.agent.quic).await;
+    fixture.agent.report(vec![observation(&fixture.order, 1, v1::RunnerState::Running)]).await;
+    let stream = HostStream::accept(&fixture.agent.quic).await;
     assert!(matches!(stream.header, stream_header::Request::Attach(_)));
-    soon("the attach", attaching).await.unwrap().unwrap();
+    with_timeout("the attach", attaching).await.unwrap().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn refusals_of_the_host_keep_their_reason() {
-    let mut scene = Scene::running().await;
+    let mut fixture = Fixture::running().await;
     for (code, expected, status_code) in [
         ("driver_taken", "driver_taken", Code::FailedPrecondition),
         ("ended", "runner_ended", Code::FailedPrecondition),
@@ -162,14 +163,14 @@ async fn refusals_of_the_host_keep_their_reason() {
         ("not_found", "runner_not_found", Code::NotFound),
         ("internal", "host_disconnected", Code::Unavailable),
     ] {
-        let quic = scene.agent.quic.clone();
+        let quic = fixture.agent.quic.clone();
         let host = tokio::spawn(async move { HostStream::accept(&quic).await.refuse(code).await });
         let request = v1::SendInputRequest {
-            runner: scene.order.runner.clone(),
+            runner: fixture.order.runner.clone(),
             data: b"x".to_vec().into(),
             ..Default::default()
         };
-        let status = scene.client.terminal.send_input(request).await.unwrap_err();
+        let status = fixture.client.terminal.send_input(request).await.unwrap_err();
         assert_eq!((status.code(), reason(&status).as_str()), (status_code, expected));
         host.await.unwrap();
     }
@@ -177,9 +178,9 @@ async fn refusals_of_the_host_keep_their_reason() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn screens_input_and_logs_are_asked_of_the_host() {
-    let mut scene = Scene::running().await;
-    let runner = scene.order.runner.clone();
-    let quic = scene.agent.quic.clone();
+    let mut fixture = Fixture::running().await;
+    let runner = fixture.order.runner.clone();
+    let quic = fixture.agent.quic.clone();
     let host = tokio::spawn(async move {
         let mut stream = HostStream::accept(&quic).await;
         let screen = v1::GetScreenResponse { rows: vec!["hello".into()], ..Default::default() };
@@ -197,9 +198,9 @@ async fn screens_input_and_logs_are_asked_of_the_host() {
             stream.reply(host_stream_reply::Reply::Logs(chunk)).await;
         }
         stream.send.finish().unwrap();
-        soon("the end", stream.send.stopped()).await.ok();
+        with_timeout("the end", stream.send.stopped()).await.ok();
     });
-    let terminal = &mut scene.client.terminal;
+    let terminal = &mut fixture.client.terminal;
     let screen =
         terminal.get_screen(v1::GetScreenRequest { runner: runner.clone() }).await.unwrap().into_inner();
     assert_eq!(screen.rows, ["hello"]);
@@ -213,7 +214,7 @@ async fn screens_input_and_logs_are_asked_of_the_host() {
     let read = v1::ReadLogsRequest { runner: runner.clone(), tail_lines: Some(2), ..Default::default() };
     let mut logs = terminal.read_logs(read).await.unwrap().into_inner();
     let mut bytes = 0;
-    while let Some(chunk) = soon("a chunk", logs.message()).await.unwrap() {
+    while let Some(chunk) = with_timeout("a chunk", logs.message()).await.unwrap() {
         bytes += chunk.data.len();
     }
     assert_eq!(bytes, 30);
@@ -224,33 +225,33 @@ async fn screens_input_and_logs_are_asked_of_the_host() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_cannot_be_attached_says_why_at_once() {
-    let mut scene = Scene::running().await;
+async fn an_unavailable_terminal_is_refused_at_once_with_the_reason() {
+    let mut fixture = Fixture::running().await;
     let screen = |runner: &str| v1::GetScreenRequest { runner: runner.into() };
-    let status = scene.client.terminal.get_screen(screen("nobody")).await.unwrap_err();
+    let status = fixture.client.terminal.get_screen(screen("nobody")).await.unwrap_err();
     assert_eq!(reason(&status), "runner_not_found");
-    // Killed while it waits: it never had a terminal.
+    // A runner that is killed while queued never had a terminal.
     let quota = v1::SetQuotaRequest {
         request_id: request_id(),
         project: "demo".into(),
         max_runners: 1,
         ..Default::default()
     };
-    scene.client.projects.set_quota(quota).await.unwrap();
-    let waiting = scene.client.launch("demo", 1).await.runners[0].id.clone();
+    fixture.client.projects.set_quota(quota).await.unwrap();
+    let waiting = fixture.client.launch("demo", 1).await.runners[0].id.clone();
     let kill = v1::KillRunnersRequest {
         request_id: request_id(),
         runners: vec![waiting.clone()],
         ..Default::default()
     };
-    scene.client.runners.kill_runners(kill).await.unwrap();
-    let status = scene.client.terminal.get_screen(screen(&waiting)).await.unwrap_err();
+    fixture.client.runners.kill_runners(kill).await.unwrap();
+    let status = fixture.client.terminal.get_screen(screen(&waiting)).await.unwrap_err();
     assert_eq!(reason(&status), "runner_ended");
-    // Its host is away.
-    scene.agent.quic.close(0u32.into(), b"");
-    let runner = scene.order.runner.clone();
+    // The running runner's host disconnects.
+    fixture.agent.quic.close(0u32.into(), b"");
+    let runner = fixture.order.runner.clone();
     eventually("the absence of the host", || async {
-        let mut terminal = scene.client.terminal.clone();
+        let mut terminal = fixture.client.terminal.clone();
         let status = terminal.get_screen(screen(&runner)).await.unwrap_err();
         assert_eq!(reason(&status), "host_disconnected");
         // Until the node has learned of the end, the error is a broken stream and names no host.
@@ -261,27 +262,27 @@ async fn what_cannot_be_attached_says_why_at_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_drain_does_not_wait_for_viewers() {
-    let mut scene = Scene::running().await;
+    let mut fixture = Fixture::running().await;
     let (up, requests) = mpsc::channel(4);
-    up.send(open(&scene.order.runner)).await.unwrap();
-    let mut down = scene.client.terminal.attach(ReceiverStream::new(requests)).await.unwrap().into_inner();
-    let _stream = HostStream::accept(&scene.agent.quic).await;
-    soon("the drain", scene.node.stop()).await;
-    let end = soon("the end of the attach", down.message()).await;
+    up.send(open(&fixture.order.runner)).await.unwrap();
+    let mut down = fixture.client.terminal.attach(ReceiverStream::new(requests)).await.unwrap().into_inner();
+    let _stream = HostStream::accept(&fixture.agent.quic).await;
+    with_timeout("the drain", fixture.node.stop()).await;
+    let end = with_timeout("the end of the attach", down.message()).await;
     assert!(!matches!(end, Ok(Some(_))), "{end:?}");
-    soon("the end of the agent's connection", scene.agent.quic.closed()).await;
+    with_timeout("the end of the agent's connection", fixture.agent.quic.closed()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_disk_of_a_host_is_an_alarm() {
-    let mut scene = Scene::running().await;
+    let mut fixture = Fixture::running().await;
     let load = v1::LoadReport { disk_full: true, last_rtt_us: 900, ..Default::default() };
-    scene.agent.say(agent_message::Message::Load(load)).await;
+    fixture.agent.send_message(agent_message::Message::Load(load)).await;
     let alarm = eventually("the alarm", || async {
-        scene.client.clone().status().await.alarms.into_iter().find(|alarm| alarm.contains("h1"))
+        fixture.client.clone().status().await.alarms.into_iter().find(|alarm| alarm.contains("h1"))
     })
     .await;
     assert!(alarm.contains("disk is full"), "{alarm}");
-    scene.agent.report(vec![exited(&scene.order, 2)]).await;
-    scene.agent.acknowledged().await;
+    fixture.agent.report(vec![exited(&fixture.order, 2)]).await;
+    fixture.agent.acknowledged().await;
 }

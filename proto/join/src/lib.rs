@@ -1,6 +1,6 @@
-//! The client of the join port: a token and a key become a certificate.
-//!
-//! Redeeming a token is idempotent for one key. So callers store the key first, and repeat a call whose answer may have been lost.
+//! The client of a node's join port, used by nodes, hosts and users that join a cluster. It sends a single-use join token and a public key,
+//! and receives a certificate. Repeating the call with the same key is safe, so callers store the key first and retry a call whose answer
+//! may have been lost.
 
 use std::time::Duration;
 
@@ -16,15 +16,15 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 use tonic_types::StatusExt;
 
-/// TCP and TLS to one server.
+/// Time limit for the TCP connection and TLS handshake with one server.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The whole call: the cluster commits the key before it answers.
+/// Time limit for the whole call, during which the cluster commits the key to its log.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Rounds over all servers: enough to outlast an election.
+/// How often all servers are tried: enough to outlast a leader election.
 const ROUNDS: u32 = 5;
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
 
-/// Why there is no certificate.
+/// Why a join failed.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
     #[error("cannot prepare the join")]
@@ -41,7 +41,7 @@ pub enum JoinError {
     Unusable(String),
 }
 
-/// What a refusal is about.
+/// The category of a refusal, derived from its gRPC status code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Argument,
@@ -67,7 +67,7 @@ impl JoinError {
     }
 }
 
-/// The fields that every role sends.
+/// Builds a join request with the fields that nodes, hosts and users all send.
 ///
 /// # Errors
 /// [`JoinError::Setup`].
@@ -108,7 +108,7 @@ pub async fn redeem(
                     tracing::warn!(server, cause, "no answer");
                     last = format!("{server}: {cause}");
                 }
-                settled => return settled,
+                final_result => return final_result,
             }
         }
     }
@@ -121,10 +121,10 @@ pub async fn redeem(
 /// All but [`JoinError::Unanswered`] are final.
 pub async fn ask(server: &str, token: &JoinToken, request: &JoinRequest) -> Result<JoinResponse, JoinError> {
     let answer = JoinServiceClient::new(connect(server, token).await?).join(request.clone()).await;
-    Ok(answer.map_err(|status| error_of(&status))?.into_inner())
+    Ok(answer.map_err(|status| error_from_status(&status))?.into_inner())
 }
 
-/// The pin is verified in the handshake, before the secret is sent.
+/// Connects to `server`. The handshake checks the CA against the key hash in the token, so the secret never reaches another cluster.
 async fn connect(server: &str, token: &JoinToken) -> Result<Channel, JoinError> {
     let connector = TlsConnector::from(tls::join_client(token.pin(), token.cluster_prefix())?);
     let server = with_port(server, PORT);
@@ -145,10 +145,11 @@ async fn connect(server: &str, token: &JoinToken) -> Result<Channel, JoinError> 
     })
 }
 
-fn error_of(status: &Status) -> JoinError {
+fn error_from_status(status: &Status) -> JoinError {
     let message = status.message().to_owned();
     let kind = match status.code() {
-        // The API port completes a handshake without a certificate, for REST. The join service gives a reason with each refusal.
+        // The user may have given the API port, which also accepts a handshake without a certificate. Unlike the join service, it refuses
+        // without error details.
         Code::Unauthenticated if status.get_details_error_info().is_none() => {
             return JoinError::Unanswered(format!("this is not the join port ({message})"));
         }
@@ -162,7 +163,7 @@ fn error_of(status: &Status) -> JoinError {
     JoinError::Refused { kind, reason, message, next: metadata.remove("next_step").unwrap_or_default() }
 }
 
-/// The certificate of an answer, trusted only if it matches the token and the key.
+/// Builds credentials from the cluster's answer, after checking that its certificate matches the token and the key.
 ///
 /// # Errors
 /// [`JoinError::Unusable`].
@@ -205,10 +206,10 @@ mod tests {
     #[test]
     fn only_a_refusal_is_final() {
         for code in [Code::Unavailable, Code::Unknown, Code::Cancelled, Code::DeadlineExceeded] {
-            assert!(matches!(error_of(&Status::new(code, "")), JoinError::Unanswered(_)), "{code}");
+            assert!(matches!(error_from_status(&Status::new(code, "")), JoinError::Unanswered(_)), "{code}");
         }
         assert!(matches!(
-            error_of(&Status::not_found("")),
+            error_from_status(&Status::not_found("")),
             JoinError::Refused { kind: Kind::Permission, .. }
         ));
     }

@@ -1,4 +1,5 @@
-//! Compares two checkpoints using only the store, for a machine that has no clone of their repository.
+//! Compares two checkpoints (snapshots of a session's files) on a machine that has no clone of their repository. It downloads their git
+//! packs from the session store on the nodes into a temporary `Vault`, a local git repository for checkpoints.
 
 use std::path::Path;
 
@@ -8,7 +9,7 @@ use crate::record::Mark;
 use crate::remote::{Remote, RemoteError};
 use crate::trees::Trees;
 
-/// What differs.
+/// The differences between two checkpoints, as a patch and as a list of files.
 #[derive(Debug)]
 pub struct Difference {
     pub patch: Vec<u8>,
@@ -35,13 +36,14 @@ impl Comparison {
         self.0.checkpoint.tree == self.1.checkpoint.tree
     }
 
-    /// How much [`Self::run`] fetches.
+    /// How many bytes [`Self::run`] downloads.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.packs().iter().fold(0, |sum, pack| sum.saturating_add(pack.bytes))
     }
 
-    /// Works in the empty directory `dir`, which is dropped only when git has ended, also if the caller has gone.
+    /// Downloads the packs into the empty directory `dir` and compares the checkpoints. `dir` is dropped only after git has exited, even if
+    /// this future is cancelled.
     pub async fn run<R: Remote>(
         self,
         remote: &R,

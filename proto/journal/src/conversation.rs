@@ -1,4 +1,7 @@
-//! A conversation: a chain of journals, each up to the resume point that the next one names (S2). Records after a resume point are late.
+//! Reads a session's conversation from the session store on the nodes. Each start of a session (an epoch) writes its own journal, and the
+//! journals of one session share a name, the scope. A journal's first record names the point in an earlier journal from which it resumed,
+//! so the conversation is a chain of journals, each read up to that point (rule S2 in docs/protocol.md). Anything that a cut-off host wrote
+//! after that point is not part of the conversation.
 
 use std::collections::VecDeque;
 
@@ -8,7 +11,7 @@ use crate::names;
 use crate::record::{Begin, Mark, Point, Record, Why};
 use crate::remote::{self, Remote, RemoteError};
 
-/// Most first records are shorter.
+/// How much of a journal to fetch at first when only its first record is needed. Most first records are shorter.
 const FIRST_READ_BYTES: u64 = 2048;
 
 /// The ends of all journals of a scope, the oldest first. The last one is the end of the conversation.
@@ -44,7 +47,7 @@ pub async fn parts<R: Remote>(remote: &R, scope: &str, end: Option<Point>) -> Re
     Ok(parts)
 }
 
-/// Whether this is the tree of `turn`, given that no earlier mark was.
+/// Whether the checkpoint `mark` holds the files as of the end of `turn`, provided that no earlier checkpoint does.
 #[must_use]
 pub fn is_of_turn(mark: &Mark, turn: u32) -> bool {
     mark.turn >= turn && mark.why != Why::Work
@@ -55,7 +58,7 @@ pub fn is_of_turn(mark: &Mark, turn: u32) -> bool {
 pub struct Records {
     scope: String,
     parts: VecDeque<Point>,
-    /// Of the first part.
+    /// The offset up to which the first of `parts` has been fetched.
     fetched: u64,
     buffer: BytesMut,
     /// This many bytes of the buffer contain no line end.
@@ -74,7 +77,7 @@ impl Records {
         Ok(Self::of(scope, parts(remote, scope, end).await?))
     }
 
-    /// Begins within the first journal; a line that is cut by that is left out.
+    /// Skips the first `bytes` of the first journal. A line that this cuts in two is left out.
     #[must_use]
     pub fn skipping(self, bytes: u64) -> Self {
         Self { fetched: bytes, ..self }
@@ -87,7 +90,7 @@ impl Records {
         Point { epoch, offset: self.fetched - self.buffer.len() as u64 }
     }
 
-    /// None at the end.
+    /// Returns the next record, or `None` at the end.
     pub async fn next<R: Remote>(&mut self, remote: &R) -> Result<Option<Record>, R::Error> {
         while let Some(part) = self.parts.front().copied() {
             if let Some(at) = self.buffer[self.searched..].iter().position(|byte| *byte == b'\n') {

@@ -1,4 +1,5 @@
-//! Scopes and keys.
+//! Builds the keys of the session store. A key consists of a scope (usually a session's id), an epoch (one start of that session) and a
+//! file name. Journals hold a session's conversation, and git packs hold its files.
 
 use data_encoding::HEXLOWER;
 use sha2::{Digest, Sha256};
@@ -6,17 +7,17 @@ use stratavore_checkpoint::Pack;
 use stratavore_proto::v1::{Epoch, StoreKey};
 
 pub const JOURNAL: &str = "journal";
-/// Prefixes of file names.
+/// Prefixes of file names: a git pack, a description of stored repository history, and a person's settings for an agent program.
 pub const PACK: &str = "pack.";
 pub const HISTORY: &str = "history.";
 pub const HOME: &str = "home.";
-/// Prefixes of the scopes that are not sessions.
+/// Prefixes of the scopes that are not sessions: a project's shared objects, and data uploaded for a new session to start from.
 pub const PROJECT: &str = "project.";
 pub const SEED: &str = "seed.";
 
 const INDEX_BITS: u32 = 48;
 
-/// An epoch as the store numbers it, in the same order. 0 holds what a session was given at its creation.
+/// Packs an epoch into the single number that the store uses, preserving order. Number 0 holds the data that a session was created with.
 #[must_use]
 pub const fn number(epoch: Epoch) -> u64 {
     epoch.incarnation << INDEX_BITS | epoch.index
@@ -28,11 +29,13 @@ pub const fn epoch(number: u64) -> Epoch {
     Epoch { incarnation: number >> INDEX_BITS, index: number & ((1 << INDEX_BITS) - 1) }
 }
 
+/// The key of the journal that one epoch of a session writes.
 #[must_use]
 pub fn journal(scope: &str, epoch: u64) -> StoreKey {
     StoreKey { scope: scope.into(), epoch, file: JOURNAL.into() }
 }
 
+/// The key of a file that belongs to the scope as a whole, not to one epoch.
 #[must_use]
 pub fn object(scope: &str, file: &str) -> StoreKey {
     StoreKey { scope: scope.into(), epoch: 0, file: file.into() }
@@ -44,19 +47,20 @@ pub fn shared(project: &str, file: &str) -> StoreKey {
     object(&format!("{PROJECT}{project}"), file)
 }
 
+/// The key of a git pack: in the project's scope if its sessions share the pack, otherwise in `scope`.
 #[must_use]
 pub fn pack(scope: &str, project: &str, pack: &Pack) -> StoreKey {
     let file = format!("{PACK}{}.{}", pack.name, pack.copy);
     if pack.shared { shared(project, &file) } else { object(scope, &file) }
 }
 
-/// The name prefix of a person's memory.
+/// The file name prefix of the memory files that an agent program keeps for `person`.
 #[must_use]
 pub fn memory(person: &str) -> String {
     by_content("memory.", person.as_bytes()) + "."
 }
 
-/// A content-addressed name, under which two writers cannot differ.
+/// Returns `beginning` followed by a hash of `content`, so that two writers of one name always write the same bytes.
 #[must_use]
 pub fn by_content(beginning: &str, content: &[u8]) -> String {
     format!("{beginning}{}", HEXLOWER.encode(&Sha256::digest(content)[..16]))

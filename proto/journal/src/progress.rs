@@ -11,26 +11,26 @@ pub enum Unit {
     Files,
 }
 
-/// Silent for the first second, then a line a second at most.
+/// Limits the rate of progress lines: none in the first second, then at most one a second.
 #[derive(Debug)]
 pub struct Meter {
-    told: Instant,
-    /// The current step: its total, and its progress at a starting time.
+    last_printed: Instant,
+    /// The current step: its total, when it was first seen, and how much was done at that time.
     step: (u64, Instant, u64),
 }
 
 impl Default for Meter {
     fn default() -> Self {
-        Self { told: Instant::now(), step: (0, Instant::now(), 0) }
+        Self { last_printed: Instant::now(), step: (0, Instant::now(), 0) }
     }
 }
 
 impl Meter {
     /// Whether it is time for a line; it then counts as printed.
     pub fn is_due(&mut self, now: Instant) -> bool {
-        let is_due = now.duration_since(self.told) >= PERIOD;
+        let is_due = now.duration_since(self.last_printed) >= PERIOD;
         if is_due {
-            self.told = now;
+            self.last_printed = now;
         }
         is_due
     }
@@ -55,7 +55,7 @@ impl Meter {
     }
 }
 
-/// `1.5 MB`.
+/// Formats a byte count like `1.5 MB`.
 #[must_use]
 pub fn bytes(count: u64) -> String {
     let unit =
@@ -73,7 +73,7 @@ mod tests {
     #[test]
     fn short_work_is_silent_and_long_work_says_what_is_left() {
         let mut meter = Meter::default();
-        let began = meter.told;
+        let began = meter.last_printed;
         let mut at = |ms, done| {
             meter.line(began + Duration::from_millis(ms), "sending", Unit::Bytes, done, 10_000_000)
         };

@@ -1,16 +1,18 @@
-//! The records of a journal: one line of JSON each.
+//! The records of a journal, each one line of JSON. A journal stores what happened during one start (epoch) of a session: the agent
+//! program's transcript and the checkpoints, which are snapshots of the session's files. A turn is one message to the agent program and all
+//! the work that follows from it.
 
 use serde::{Deserialize, Serialize};
 use stratavore_checkpoint::Checkpoint;
 
-/// A place in the journals of one scope.
+/// A byte offset in the journal of one epoch of a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Point {
     pub epoch: u64,
     pub offset: u64,
 }
 
-/// A record.
+/// One line of a journal.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Record {
@@ -21,7 +23,7 @@ pub enum Record {
         end: u64,
         text: String,
     },
-    /// What a line means for a reader.
+    /// A message extracted from the transcript, for display and search.
     Said {
         role: String,
         text: String,
@@ -30,18 +32,19 @@ pub enum Record {
     Turn(u32),
     Checkpoint(Box<Mark>),
     Totals(Totals),
-    /// The program has ended and all its lines precede this record; `cut` if it was stopped within a turn.
+    /// The program has ended, and all its lines precede this record. `cut` is true if it was stopped within a turn, and `by_itself` if it
+    /// exited on its own.
     End {
         cut: bool,
         by_itself: bool,
     },
 }
 
-/// The first record. It has enough data to recreate the session's row.
+/// The first record of a journal. It has enough data to recreate the session's entry in the cluster's state.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Begin {
-    /// S2: the conversation so far ends there.
+    /// The point in an earlier journal from which this one continues the conversation (rule S2 in docs/protocol.md).
     pub after: Option<Point>,
     pub at_ms: u64,
     pub created_at_ms: u64,
@@ -61,10 +64,10 @@ pub struct Begin {
     pub isolated: bool,
 }
 
-/// S6: a checkpoint whose packs are stored.
+/// A checkpoint. This record is written only after the checkpoint's git packs are stored (rule S6).
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Mark {
-    /// Turns that had ended.
+    /// How many turns had ended when the checkpoint was taken.
     pub turn: u32,
     pub why: Why,
     pub at_ms: u64,
@@ -79,16 +82,19 @@ pub enum Why {
     /// Within a turn. Only the newest of these is kept.
     Work,
     Turn,
+    /// Requested by a user, or taken within a turn without an earlier checkpoint to build on.
     Asked,
+    /// Taken before the files were reset to an earlier turn.
     BeforeRewind,
     End,
 }
 
-/// What a list shows of a session that has no row.
+/// A summary for listing a session that is in the store but not in the cluster's state.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Totals {
     pub at_ms: u64,
+    /// The id that the agent program itself gave the conversation.
     pub own_id: String,
     pub title: String,
     pub turns: u32,
@@ -100,21 +106,21 @@ pub struct Totals {
 }
 
 impl Record {
-    /// Appends its line.
+    /// Appends the record to `out` as one line.
     pub fn write(&self, out: &mut Vec<u8>) {
         // Text and numbers always have a JSON form.
         out.extend(serde_json::to_vec(self).unwrap_or_default());
         out.push(b'\n');
     }
 
-    /// None for a torn line, and for what a later version has written.
+    /// Parses a line. Returns `None` for an incomplete line and for a kind of record that only a later version knows.
     #[must_use]
     pub fn read(line: &[u8]) -> Option<Self> {
         serde_json::from_slice(line.strip_suffix(b"\n")?).ok()
     }
 }
 
-/// The text of a line that searches look at.
+/// Returns the text to search in, if `line` is a [`Record::Said`].
 #[must_use]
 pub fn searchable(line: &[u8]) -> Option<String> {
     match line.starts_with(b"{\"said\"").then(|| serde_json::from_slice(line))? {
@@ -128,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_is_one_line_whatever_it_holds_and_no_part_of_it_is_one() {
+    fn a_record_is_always_one_line_and_a_truncated_line_does_not_parse() {
         let text = "two\nlines \u{0} {\"end\":{\"cut\":true}}\n";
         let mut line = Vec::new();
         Record::Said { role: "agent".into(), text: text.into() }.write(&mut line);

@@ -1,4 +1,5 @@
-//! Whole objects and files over the store's calls, which carry a piece each.
+//! Transfers whole objects and files to and from the session store on the nodes. The store holds append-only byte streams, grouped by scope
+//! (usually a session's id), and each call to it carries at most one piece of a stream.
 
 use std::io::{Cursor, SeekFrom};
 use std::path::Path;
@@ -8,27 +9,27 @@ use stratavore_proto::v1::store_request::Verb;
 use stratavore_proto::v1::{StoreKey, StoreRequest, StoreResponse, StoreStream};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeek, AsyncSeekExt, AsyncWriteExt};
 
-/// Bytes per call: well within a frame, and a few seconds on a slow line.
+/// Bytes per call: well below the 1 MiB message limit, and a few seconds on a slow connection.
 pub const PIECE_BYTES: u32 = 512 * 1024;
 /// How many answers without progress an upload tolerates before it fails.
-const SETBACKS_MAX: u32 = 8;
+const STALLS_MAX: u32 = 8;
 
 /// What is wrong with a local file, or missing in the store.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct RemoteError(pub String);
 
-/// A way to the store.
+/// A connection to the store. Nodes, hosts and the command line each have their own implementation.
 pub trait Remote {
     type Error: From<RemoteError>;
 
     fn call(&self, request: StoreRequest) -> impl Future<Output = Result<StoreResponse, Self::Error>>;
 
-    /// Bytes of a transfer so far, and in all.
+    /// Reports progress: `done` of `total` bytes have been transferred.
     fn moved(&self, _done: u64, _total: u64) {}
 }
 
-/// One call.
+/// Makes one call to the store.
 pub async fn ask<R: Remote>(
     remote: &R,
     key: &StoreKey,
@@ -38,7 +39,7 @@ pub async fn ask<R: Remote>(
     Box::pin(remote.call(StoreRequest { key: Some(key.clone()), offset, total: 0, verb: Some(verb) })).await
 }
 
-/// The streams of the key's scope whose names begin with the key's.
+/// Lists the streams in the key's scope whose file names begin with `key.file`.
 pub async fn list<R: Remote>(remote: &R, key: &StoreKey) -> Result<Vec<StoreStream>, R::Error> {
     let mut all = Vec::new();
     loop {
@@ -51,10 +52,10 @@ pub async fn list<R: Remote>(remote: &R, key: &StoreKey) -> Result<Vec<StoreStre
     }
 }
 
-/// Some bytes from `offset` on, of a stream that is known to reach `end`.
+/// Reads up to one piece from `offset`. The stream must be at least `end` bytes long.
 pub async fn piece<R: Remote>(remote: &R, key: &StoreKey, offset: u64, end: u64) -> Result<Bytes, R::Error> {
-    let most = u32::try_from(end - offset).unwrap_or(u32::MAX).min(PIECE_BYTES);
-    let data = ask(remote, key, offset, Verb::Read(most)).await?.data;
+    let bytes_max = u32::try_from(end - offset).unwrap_or(u32::MAX).min(PIECE_BYTES);
+    let data = ask(remote, key, offset, Verb::Read(bytes_max)).await?.data;
     if data.is_empty() {
         let StoreKey { scope, file, .. } = key;
         return Err(
@@ -64,7 +65,7 @@ pub async fn piece<R: Remote>(remote: &R, key: &StoreKey, offset: u64, end: u64)
     Ok(data)
 }
 
-/// A range of a stream.
+/// Reads the bytes `from..end` of a stream.
 pub async fn get<R: Remote>(remote: &R, key: &StoreKey, from: u64, end: u64) -> Result<Vec<u8>, R::Error> {
     let mut all = Vec::new();
     while from + (all.len() as u64) < end {
@@ -73,7 +74,7 @@ pub async fn get<R: Remote>(remote: &R, key: &StoreKey, from: u64, end: u64) -> 
     Ok(all)
 }
 
-/// All small objects whose names begin with the key's. One that is being written is incomplete.
+/// Reads all objects whose file names begin with `key.file` into memory. An object that is still being written comes back incomplete.
 pub async fn get_all<R: Remote>(remote: &R, key: &StoreKey) -> Result<Vec<Vec<u8>>, R::Error> {
     let mut all = Vec::new();
     for StoreStream { file, length, .. } in list(remote, key).await? {
@@ -87,7 +88,8 @@ pub async fn put<R: Remote>(remote: &R, key: &StoreKey, content: &[u8]) -> Resul
     send(remote, key, Cursor::new(content), 0, content.len() as u64).await
 }
 
-/// Stores a file up to `end`. `from` is the length that the store is assumed to have; if it has less, the missing part is sent too (S6).
+/// Stores a file up to `end`. `from` is the length that the store is assumed to have; if it has less, the missing part is sent too (rule S6
+/// in docs/protocol.md).
 pub async fn upload<R: Remote>(
     remote: &R,
     key: &StoreKey,
@@ -95,7 +97,7 @@ pub async fn upload<R: Remote>(
     from: u64,
     end: u64,
 ) -> Result<(), R::Error> {
-    send(remote, key, tokio::fs::File::open(path).await.map_err(at(path))?, from, end).await
+    send(remote, key, tokio::fs::File::open(path).await.map_err(file_error(path))?, from, end).await
 }
 
 async fn send<R: Remote>(
@@ -105,11 +107,11 @@ async fn send<R: Remote>(
     mut offset: u64,
     end: u64,
 ) -> Result<(), R::Error> {
-    let (name, mut setbacks) = (Path::new(&key.file), 0);
+    let (name, mut stalls) = (Path::new(&key.file), 0);
     while offset < end {
         let mut data = vec![0; (end - offset).min(PIECE_BYTES.into()) as usize];
-        source.seek(SeekFrom::Start(offset)).await.map_err(at(name))?;
-        source.read_exact(&mut data).await.map_err(at(name))?;
+        source.seek(SeekFrom::Start(offset)).await.map_err(file_error(name))?;
+        source.read_exact(&mut data).await.map_err(file_error(name))?;
         let request = StoreRequest {
             key: Some(key.clone()),
             offset,
@@ -117,8 +119,8 @@ async fn send<R: Remote>(
             verb: Some(Verb::Append(data.into())),
         };
         let length = Box::pin(remote.call(request)).await?.length;
-        setbacks += u32::from(length <= offset);
-        if setbacks > SETBACKS_MAX {
+        stalls += u32::from(length <= offset);
+        if stalls > STALLS_MAX {
             return Err(
                 RemoteError(format!("the store does not keep what it is given of {}", key.file)).into()
             );
@@ -132,18 +134,18 @@ async fn send<R: Remote>(
 /// Extends a local file to `end`, keeping its existing bytes.
 pub async fn download<R: Remote>(remote: &R, key: &StoreKey, path: &Path, end: u64) -> Result<(), R::Error> {
     let mut file =
-        tokio::fs::OpenOptions::new().create(true).append(true).open(path).await.map_err(at(path))?;
-    let mut offset = file.metadata().await.map_err(at(path))?.len();
+        tokio::fs::OpenOptions::new().create(true).append(true).open(path).await.map_err(file_error(path))?;
+    let mut offset = file.metadata().await.map_err(file_error(path))?.len();
     while offset < end {
         let data = piece(remote, key, offset, end).await?;
-        file.write_all(&data).await.map_err(at(path))?;
-        file.flush().await.map_err(at(path))?;
+        file.write_all(&data).await.map_err(file_error(path))?;
+        file.flush().await.map_err(file_error(path))?;
         offset += data.len() as u64;
         remote.moved(offset, end);
     }
     Ok(())
 }
 
-fn at(path: &Path) -> impl Fn(std::io::Error) -> RemoteError {
+fn file_error(path: &Path) -> impl Fn(std::io::Error) -> RemoteError {
     move |error| RemoteError(format!("{}: {error}", path.display()))
 }

@@ -1,11 +1,12 @@
-//! Transfers checkpoints between a vault and the store.
+//! Transfers checkpoints (snapshots of a session's files, as git packs) between a `Vault`, the local git repository that holds them, and
+//! the session store on the nodes.
 
 use stratavore_checkpoint::{History, Pack, Taken, Vault};
 
 use crate::names;
 use crate::remote::{self, Remote, RemoteError};
 
-/// The owner of the checkpoints.
+/// Where the checkpoints are in the store: under the session's `scope`, except for the packs that a project's sessions share.
 #[derive(Debug, Clone, Copy)]
 pub struct Trees<'a> {
     pub scope: &'a str,
@@ -13,13 +14,14 @@ pub struct Trees<'a> {
 }
 
 impl Trees<'_> {
-    /// What the store has of the project's repositories.
+    /// Lists the repository history that the store already has for the project.
     pub async fn histories<R: Remote>(self, remote: &R) -> Result<Vec<History>, R::Error> {
         let all = remote::get_all(remote, &names::shared(self.project, names::HISTORY)).await?;
         Ok(all.iter().filter_map(|object| serde_json::from_slice(object).ok()).collect())
     }
 
-    /// Stores the new packs, and then the objects that name them (S6). The pack files are deleted, even after a failure.
+    /// Stores the new packs first, and only then the history object that refers to them (rule S6 in docs/protocol.md). The local pack files
+    /// are deleted, even after a failure.
     pub async fn send<R: Remote>(self, remote: &R, vault: &Vault, taken: &Taken) -> Result<(), R::Error> {
         let mut sent = Ok(());
         for pack in &taken.new_packs {
@@ -40,7 +42,7 @@ impl Trees<'_> {
         .await
     }
 
-    /// Puts packs where the vault looks for them.
+    /// Downloads packs into the vault.
     pub async fn fetch<R: Remote>(self, remote: &R, vault: &Vault, packs: &[Pack]) -> Result<(), R::Error> {
         for pack in packs {
             let (key, path) = (names::pack(self.scope, self.project, pack), vault.pack_path(pack));

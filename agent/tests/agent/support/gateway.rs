@@ -1,4 +1,5 @@
-//! A fake gateway without a cluster: the test sets the desired state.
+//! A fake gateway, the node that an agent is connected to. There is no cluster behind it: the test decides which runners the agent should
+//! run, and whether its lease renewals are answered with grants.
 
 use std::future::Future;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -10,12 +11,12 @@ use stratavore_certs::tls::{self, Admission, KeyStatus};
 use stratavore_certs::{Credentials, Identity, SpkiHash};
 use stratavore_proto::frame::{self, FrameReader};
 use stratavore_proto::v1;
-use stratavore_proto::v1::agent_message::Message as Up;
-use stratavore_proto::v1::node_message::Message as Down;
+use stratavore_proto::v1::agent_message::Message as AgentMessageKind;
+use stratavore_proto::v1::node_message::Message as NodeMessageKind;
 
 use super::{epoch, within};
 
-/// Answers every handshake alike, as the test last said.
+/// Gives every handshake the status that the test last set with `Gateway::set_key_status`.
 struct Registry(Arc<Mutex<KeyStatus>>);
 
 impl Admission for Registry {
@@ -30,7 +31,7 @@ pub(crate) struct Gateway {
 }
 
 impl Gateway {
-    /// Serves on any port of loopback.
+    /// Listens on a free loopback port.
     pub(crate) fn start(node: &Credentials) -> Self {
         let verdict = Arc::new(Mutex::new(KeyStatus::Admit));
         let config = tls::quic_server(node, Arc::new(Registry(Arc::clone(&verdict)))).unwrap();
@@ -42,7 +43,7 @@ impl Gateway {
     /// Acts like a killed process: closes its port, sends nothing and answers nothing.
     pub(crate) fn vanish(&self) {
         let elsewhere = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
-        // What it still sends comes from a port that the agent does not know, and is dropped there.
+        // Anything that the endpoint still sends now comes from a port that the agent does not know, so the agent drops it.
         elsewhere.connect((Ipv4Addr::LOCALHOST, 9)).unwrap();
         self.endpoint.rebind(elsewhere).unwrap();
     }
@@ -55,11 +56,11 @@ impl Gateway {
         self.endpoint.local_addr().unwrap()
     }
 
-    pub(crate) fn judge(&self, verdict: KeyStatus) {
+    pub(crate) fn set_key_status(&self, verdict: KeyStatus) {
         *self.verdict.lock().unwrap() = verdict;
     }
 
-    /// The next agent that says hello. Connections that break before are passed over.
+    /// Waits for the next agent that sends its hello. Connections that fail before that are skipped.
     pub(crate) async fn accept(&self) -> Control {
         within("an agent connects", async {
             loop {
@@ -73,8 +74,8 @@ impl Gateway {
         .await
     }
 
-    /// Lets handshakes happen, for tests in which none must succeed.
-    pub(crate) fn serve_nobody(&self) {
+    /// Performs handshakes in the background without serving the agent, for tests in which the handshake must fail.
+    pub(crate) fn accept_handshakes_only(&self) {
         let endpoint = self.endpoint.clone();
         tokio::spawn(async move {
             while let Some(incoming) = endpoint.accept().await {
@@ -92,12 +93,13 @@ pub(crate) struct Control {
     pub(crate) connection: Connection,
     pub(crate) loads: Vec<v1::LoadReport>,
     pub(crate) certificates: Vec<v1::CertificateRequest>,
-    /// What every renewal is answered with; by default that of the only host of a cluster.
+    /// The grant that answers every renewal. By default it sets no deadline, as for the only host of a cluster.
     pub(crate) grants: v1::Grant,
     /// Renewals that were answered.
     pub(crate) renewals: Vec<v1::Renewal>,
-    /// For the welcome: 0 = the agent's default; nodes in this host's order.
+    /// The lease length to send in the welcome; 0 = the agent's default.
     pub(crate) lease_ms: u64,
+    /// The nodes to send in the welcome, in the order in which the agent should try them.
     pub(crate) nodes: Vec<v1::NodeAddress>,
     send: SendStream,
     reader: FrameReader<RecvStream>,
@@ -108,7 +110,7 @@ impl Control {
         let (send, recv) = connection.accept_bi().await.ok()?;
         let mut reader = FrameReader::new(recv);
         match reader.next::<v1::AgentMessage>().await {
-            Ok(Some(v1::AgentMessage { message: Some(Up::Hello(hello)) })) => {
+            Ok(Some(v1::AgentMessage { message: Some(AgentMessageKind::Hello(hello)) })) => {
                 let grants = v1::Grant { unbounded: true, ..Default::default() };
                 Some(Self {
                     hello,
@@ -127,11 +129,11 @@ impl Control {
         }
     }
 
-    pub(crate) async fn send(&mut self, message: Down) {
+    pub(crate) async fn send(&mut self, message: NodeMessageKind) {
         frame::write(&mut self.send, &v1::NodeMessage { message: Some(message) }).await.unwrap();
     }
 
-    /// Bytes that are no frame.
+    /// Sends bytes without framing, to test malformed input.
     pub(crate) async fn send_raw(&mut self, bytes: &[u8]) {
         self.send.write_all(bytes).await.unwrap();
     }
@@ -152,12 +154,12 @@ impl Control {
             nodes: self.nodes.clone(),
             ..Default::default()
         };
-        self.send(Down::Welcome(welcome)).await;
+        self.send(NodeMessageKind::Welcome(welcome)).await;
     }
 
-    pub(crate) async fn desire(&mut self, index: u64, runners: Vec<v1::DesiredRunner>) {
+    pub(crate) async fn send_desired(&mut self, index: u64, runners: Vec<v1::DesiredRunner>) {
         let desired = v1::Desired { index: Some(epoch(index)), full: false, runners, more: false };
-        self.send(Down::Desired(desired)).await;
+        self.send(NodeMessageKind::Desired(desired)).await;
     }
 
     /// Reads until a report satisfies `wanted`; grants renewals meanwhile.
@@ -176,7 +178,7 @@ impl Control {
         .await
     }
 
-    pub(crate) async fn state_of(&mut self, runner: &str, state: v1::RunnerState) -> v1::Observation {
+    pub(crate) async fn wait_for_state(&mut self, runner: &str, state: v1::RunnerState) -> v1::Observation {
         self.observe(&format!("{runner} {state:?}"), |report| {
             report.runner == runner && report.state() == state
         })
@@ -184,7 +186,7 @@ impl Control {
     }
 
     /// Answers `count` more renewals, and everything before them.
-    pub(crate) async fn grants_more(&mut self, count: usize) {
+    pub(crate) async fn grant_renewals(&mut self, count: usize) {
         let enough = self.renewals.len() + count;
         within("renewals come", async {
             while self.renewals.len() < enough {
@@ -194,7 +196,7 @@ impl Control {
         .await;
     }
 
-    /// Answers whatever comes until `other` ends.
+    /// Keeps serving the agent until `other` completes.
     pub(crate) async fn serve_until(&mut self, what: &str, other: impl Future<Output = ()>) {
         tokio::pin!(other);
         within(what, async {
@@ -208,18 +210,19 @@ impl Control {
         .await;
     }
 
-    /// The reports of one frame; empty for other frames.
+    /// Reads one frame and returns the runner reports in it, if any. It grants a renewal, and records load reports and certificate
+    /// requests.
     pub(crate) async fn next_reports(&mut self) -> Vec<v1::Observation> {
         let message = self.reader.next::<v1::AgentMessage>().await.unwrap().expect("the agent is there");
         match message.message {
-            Some(Up::Observed(observed)) => return observed.runners,
-            Some(Up::Renewal(renewal)) => {
+            Some(AgentMessageKind::Observed(observed)) => return observed.runners,
+            Some(AgentMessageKind::Renewal(renewal)) => {
                 self.renewals.push(renewal.clone());
                 let grant = v1::Grant { renewal: Some(renewal), ..self.grants.clone() };
-                self.send(Down::Grant(grant)).await;
+                self.send(NodeMessageKind::Grant(grant)).await;
             }
-            Some(Up::Load(load)) => self.loads.push(load),
-            Some(Up::Certificate(request)) => self.certificates.push(request),
+            Some(AgentMessageKind::Load(load)) => self.loads.push(load),
+            Some(AgentMessageKind::Certificate(request)) => self.certificates.push(request),
             _ => {}
         }
         vec![]
@@ -227,10 +230,10 @@ impl Control {
 
     pub(crate) async fn acknowledge(&mut self, report: &v1::Observation) {
         let key = v1::ObservedKey { runner: report.runner.clone(), epoch: report.epoch, rev: report.rev };
-        self.send(Down::ObservedAck(v1::ObservedAck { runners: vec![key] })).await;
+        self.send(NodeMessageKind::ObservedAck(v1::ObservedAck { runners: vec![key] })).await;
     }
 
-    /// A stream as for a viewer.
+    /// Opens a request stream to the agent, as a node does for attach, logs or input.
     pub(crate) async fn stream(
         &self,
         request: v1::stream_header::Request,

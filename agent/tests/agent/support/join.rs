@@ -1,4 +1,4 @@
-//! The join port of a node that registers nothing.
+//! A fake join service. It issues a host certificate for any request, unless the test has queued a failure.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -18,10 +18,10 @@ use tonic_types::{ErrorDetails, StatusExt};
 
 use super::{Authority, CLUSTER, now_s};
 
-/// The answer to the next call; when none is left, every call succeeds.
+/// A failure to return for one call. When none is left, every call succeeds.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Answer {
-    /// Registered, but the answer does not arrive.
+    /// Returns UNAVAILABLE, as if the answer had been lost.
     Lost,
     Refused(&'static str),
 }
@@ -77,7 +77,7 @@ pub(crate) struct JoinServer {
 }
 
 impl JoinServer {
-    /// `answers` are given last to first; `validity` is what the host's certificate gets.
+    /// Starts the service. It uses `answers` from last to first. `validity` overrides the validity period of the host's certificate.
     pub(crate) async fn start(
         authority: &Authority,
         host_id: &str,

@@ -1,4 +1,4 @@
-//! A cluster of one fake node, and the real `stratavore-agent` against it.
+//! Test fixtures for running the real `stratavore-agent` against one fake node, called its gateway.
 
 mod gateway;
 mod join;
@@ -17,10 +17,10 @@ use stratavore_proto::v1;
 
 pub(crate) const CLUSTER: &str = "0123456789abcdef";
 
-/// Far beyond what anything here takes, even on a busy machine.
+/// The limit for every wait. It is far longer than anything here takes, even on a busy machine.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Fails the test instead of hanging it.
+/// Awaits `future`, and fails the test if that takes longer than [`TIMEOUT`].
 pub(crate) async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
     match tokio::time::timeout(TIMEOUT, future).await {
         Ok(value) => value,
@@ -42,7 +42,7 @@ pub(crate) fn now_s() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
 }
 
-/// A CA with two nodes.
+/// A CA and the credentials of two nodes.
 pub(crate) struct Authority {
     pub(crate) ca: Ca,
     pub(crate) node: Credentials,
@@ -67,7 +67,7 @@ impl Authority {
     }
 }
 
-/// Ten characters that no other test has.
+/// A random id of ten base32 digits.
 pub(crate) fn unique_id() -> String {
     let digits = b"0123456789abcdefghjkmnpqrstvwxyz";
     let mut bytes = [0; 10];
@@ -75,7 +75,7 @@ pub(crate) fn unique_id() -> String {
     bytes.iter().map(|byte| char::from(digits[usize::from(byte & 31)])).collect()
 }
 
-/// An order to run `script` in a shell with pipes.
+/// An order to run `script` in a shell without a terminal. `index` is the Raft log index that identifies this start.
 pub(crate) fn run_order(runner: &str, index: u64, script: &str) -> v1::DesiredRunner {
     let command = ["/bin/sh", "-c", script].map(str::to_owned).to_vec();
     order(
@@ -106,7 +106,7 @@ pub(crate) fn epoch(index: u64) -> v1::Epoch {
     v1::Epoch { incarnation: 1, index }
 }
 
-/// One host that has joined: its authority, its gateway, its data directory.
+/// A host that has joined, with its fake gateway and the temporary directory that contains its data directory.
 pub(crate) struct Farm {
     pub(crate) gateway: Gateway,
     pub(crate) host_id: String,
@@ -114,7 +114,7 @@ pub(crate) struct Farm {
 }
 
 impl Farm {
-    /// Joins over a real join server.
+    /// Runs the real `join` command against the fake join service.
     pub(crate) async fn joined() -> Self {
         Self::joined_in(tempfile::tempdir().unwrap()).await
     }
@@ -137,7 +137,7 @@ impl Farm {
         Self { gateway, host_id, dir }
     }
 
-    /// Joined at the first of two gateways; the agent learns of the second by its first welcome.
+    /// Joins at the first of two gateways. The agent learns of the second only if the test lists it in a welcome message.
     pub(crate) async fn with_two_gateways() -> (Self, Gateway) {
         let authority = Authority::new();
         let second = Gateway::start(&authority.second);
@@ -152,7 +152,7 @@ impl Farm {
         Agent::run(&self.data_dir())
     }
 
-    /// Starts the agent and welcomes it with `desired` at `index`.
+    /// Starts the agent and answers its hello with `desired`, the runners that it should have as of Raft log index `index`.
     pub(crate) async fn agent_with(&self, index: u64, desired: Vec<v1::DesiredRunner>) -> (Agent, Control) {
         let agent = self.agent();
         let mut control = self.gateway.accept().await;
@@ -172,8 +172,8 @@ impl Drop for Farm {
     }
 }
 
-/// Processes that have `runner` in their arguments: its shim and the processes that belong to the shim.
-pub(crate) fn shims_of(runner: &str) -> usize {
+/// Counts the processes that have `runner` in their arguments: its shim (the process that supervises it) and the shim's helpers.
+pub(crate) fn shim_process_count(runner: &str) -> usize {
     let processes = std::fs::read_dir("/proc").unwrap().flatten();
     let lines = processes.filter_map(|process| std::fs::read(process.path().join("cmdline")).ok());
     lines.filter(|line| String::from_utf8_lossy(line).contains(runner)).count()

@@ -1,4 +1,4 @@
-//! The real program.
+//! Runs the commands of the real `stratavore-agent` program as child processes.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command as StdCommand, ExitStatus, Output, Stdio};
@@ -11,7 +11,7 @@ use super::{until, within};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_stratavore-agent");
 
-/// A running agent; killed when dropped, its runners are not.
+/// A running agent. Dropping it kills the agent but not its runners.
 pub(crate) struct Agent {
     child: Child,
     log: Arc<Mutex<String>>,
@@ -50,7 +50,7 @@ impl Agent {
         rustix::process::kill_process(rustix::process::Pid::from_raw(pid).unwrap(), signal).unwrap();
     }
 
-    /// `kill -9`, and gone.
+    /// Kills the agent with SIGKILL and waits for it to exit.
     pub(crate) async fn kill(mut self) {
         self.child.kill().await.unwrap();
     }
@@ -63,7 +63,7 @@ impl Agent {
         self.child.try_wait().unwrap().is_none()
     }
 
-    pub(crate) async fn says(&self, what: &str) {
+    pub(crate) async fn wait_for_log(&self, what: &str) {
         until(&format!("the log says {what:?}"), || self.log().contains(what)).await;
     }
 
@@ -72,14 +72,14 @@ impl Agent {
     }
 }
 
-/// The program with `arguments`, to be awaited.
+/// Builds a command that runs the program with `arguments`.
 pub(crate) fn program(arguments: &[&str]) -> Command {
     let mut command = Command::new(PROGRAM);
     command.args(arguments).env_remove("STRATAVORE_TOKEN").stdin(Stdio::null()).kill_on_drop(true);
     command
 }
 
-/// `join` with the token on stdin.
+/// Runs `join` with the token on stdin.
 pub(crate) async fn join(data_dir: &Path, server: &str, token: &str, more: &[&str]) -> Output {
     let mut child = Command::new(PROGRAM)
         .args(["join", "--server", server, "--token-file", "-", "--data-dir"])
