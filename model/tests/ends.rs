@@ -1,4 +1,7 @@
-//! Regression tests for runner ends that were once handled wrongly, each reproduced as it was observed.
+//! Regression tests for runner ends that were once handled wrongly. `Lab` is an in-memory cluster state to
+//! which commands are applied directly. A `Keep` runner runs on when its host loses contact; a `Stop` runner
+//! is fenced (declared dead) after a wait and starts elsewhere. Prefixes such as `p8_` are rule numbers in
+//! docs/protocol.md.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod lab;
@@ -91,7 +94,7 @@ fn with_leftovers(policy: RestartPolicy, drained: bool, proof: impl Fn(&mut Lab,
 }
 
 #[test]
-fn what_left_a_process_behind_goes_on_when_it_is_gone_whoever_proves_it() {
+fn a_runner_restarts_after_any_proof_that_its_leftovers_are_gone() {
     let reported = |lab: &mut Lab, a: HostId, runner: RunnerId, epoch: Epoch| {
         let mut gone = ended(lab, runner, epoch, exit(1));
         gone.rev += 1;
@@ -103,8 +106,8 @@ fn what_left_a_process_behind_goes_on_when_it_is_gone_whoever_proves_it() {
         lab.confirm_reboot(a, HOLD_WAITED).unwrap();
     };
     let declared = |lab: &mut Lab, _: HostId, runner: RunnerId, _: Epoch| {
-        let word = DeclareRunnerDead { runner: runner.to_string(), seen: None };
-        lab.user(Command::DeclareRunnerDead(word)).unwrap();
+        let declare = DeclareRunnerDead { runner: runner.to_string(), seen: None };
+        lab.user(Command::DeclareRunnerDead(declare)).unwrap();
     };
     for (policy, drained) in [(RestartPolicy::Always, false), (RestartPolicy::Never, true)] {
         with_leftovers(policy, drained, reported);
@@ -114,7 +117,7 @@ fn what_left_a_process_behind_goes_on_when_it_is_gone_whoever_proves_it() {
 }
 
 #[test]
-fn what_waits_for_a_process_to_go_stays_ended_when_its_name_is_taken() {
+fn a_runner_with_leftovers_is_not_restarted_if_its_name_is_taken() {
     let (mut lab, a, _) = two_hosts();
     let runner = lab.launch_policy(RestartPolicy::Always).unwrap();
     let epoch = lab.assign(runner, a).unwrap();
@@ -130,7 +133,7 @@ fn what_waits_for_a_process_to_go_stays_ended_when_its_name_is_taken() {
 }
 
 #[test]
-fn a_kill_takes_back_what_waits_for_a_process_to_go() {
+fn a_kill_cancels_a_restart_that_waits_for_leftovers() {
     let (mut lab, a, _) = two_hosts();
     let runner = lab.launch_policy(RestartPolicy::Always).unwrap();
     let epoch = lab.assign(runner, a).unwrap();
@@ -186,7 +189,7 @@ fn a_runner_whose_guessed_end_is_corrected_stays_restartable() {
     assert_eq!((record.epoch, record.settled, record.on_disconnect), (Some(epoch), false, Stop));
 }
 
-/// Why a hello of the host's first boot is refused.
+/// Connects as the host's first boot, and returns the code of the refusal.
 fn refused_hello(lab: &mut Lab, host: HostId, connection: u64) -> Code {
     let hello = lab.connect_command(host, "boot-a", connection, None, vec![]);
     lab.as_host(host, Command::HostConnect(hello)).unwrap_err().code
@@ -203,7 +206,7 @@ fn p8_only_a_new_hello_of_the_boot_before_shows_a_copy() {
 }
 
 #[test]
-fn p8_the_leader_is_not_given_what_apply_would_refuse_on_a_copied_host() {
+fn p8_kept_runners_of_a_cloned_host_are_not_proposed_for_confirmation() {
     let (mut lab, a, _) = two_hosts();
     lab.placed(a, Keep, true);
     let old = lab.state.host(a).unwrap().host_epoch.unwrap();
@@ -215,7 +218,7 @@ fn p8_the_leader_is_not_given_what_apply_would_refuse_on_a_copied_host() {
 }
 
 #[test]
-fn p8_a_host_that_boots_again_and_again_strands_nobody() {
+fn p8_each_boot_of_a_rebooting_host_is_confirmed_separately() {
     let (mut lab, a, b) = two_hosts();
     let (first, _) = lab.placed(a, Stop, true);
     let own = lab.state.host(a).unwrap().host_epoch.unwrap();
@@ -267,7 +270,7 @@ fn a_host_with_thousands_of_runners_gets_back_after_a_lost_connection() {
 }
 
 #[test]
-fn p10_what_never_started_is_queued_whatever_ended_it() {
+fn p10_a_runner_that_never_started_is_queued_again() {
     for how in ["reboot", "lease_expired", "host_shutdown"] {
         let (mut lab, a, b) = two_hosts();
         let (runner, epoch) = lab.placed(a, Keep, false);
@@ -284,7 +287,7 @@ fn p10_what_never_started_is_queued_whatever_ended_it() {
 }
 
 #[test]
-fn a_kept_runner_that_is_heard_of_at_its_end_only_has_run_and_stays_ended() {
+fn a_kept_runner_whose_first_report_is_its_end_stays_ended() {
     let (mut lab, a, _) = two_hosts();
     let (runner, epoch) = lab.placed(a, Keep, false);
     lab.report(a, vec![ended(&lab, runner, epoch, because("shim_lost"))]).unwrap();
@@ -297,7 +300,7 @@ fn p13_the_original_of_a_copied_machine_is_waited_for_as_long_as_maintenance_all
     let (runner, _) = lab.placed(a, Stop, true);
     lab.maintenance(30 * MINUTE).unwrap();
     lab.maintenance(0).unwrap();
-    // The copy knows of no wider lease.
+    // The copy was never granted the longer lease of the maintenance window, but the original was.
     lab.connect(a, "boot-copy", 2, vec![]);
     assert!(lab.confirm_reboot(a, HOLD_WAITED).unwrap().is_empty());
     assert_eq!(lab.confirm_reboot(a, HOLD_WAITED + 31 * MINUTE).unwrap(), [runner]);
@@ -315,33 +318,33 @@ fn p15_a_report_that_was_long_on_its_way_does_not_hide_that_its_host_is_silent()
     assert_eq!(shown(&lab, kept), ShownState::Lost);
     lab.kill(&[kept], true).unwrap();
     assert_eq!(shown(&lab, kept), ShownState::Failed);
-    let word = DeclareRunnerDead { runner: other.to_string(), seen: None };
-    lab.user(Command::DeclareRunnerDead(word)).unwrap();
+    let declare = DeclareRunnerDead { runner: other.to_string(), seen: None };
+    lab.user(Command::DeclareRunnerDead(declare)).unwrap();
     assert_eq!(shown(&lab, other), ShownState::Failed);
 }
 
 #[test]
-fn what_a_host_brought_is_not_started_anew_with_another_command() {
+fn an_adopted_runner_with_an_unknown_command_cannot_be_restarted() {
     let (mut lab, a, _) = two_hosts();
-    let stranger = lab.fresh_runner_id();
+    let unknown = lab.fresh_runner_id();
     let epoch = Epoch { incarnation: 1, index: 1 };
-    lab.connect(a, "boot-a", 2, vec![lab.observed(stranger, epoch, 3, RunnerState::Running)]);
-    let adopt = AdoptRunner { runner: stranger.to_string(), project: "web".parse().unwrap(), name: None };
+    lab.connect(a, "boot-a", 2, vec![lab.observed(unknown, epoch, 3, RunnerState::Running)]);
+    let adopt = AdoptRunner { runner: unknown.to_string(), project: "web".parse().unwrap(), name: None };
     lab.user(Command::AdoptRunner(adopt)).unwrap();
-    let refused = lab.restart(stranger).unwrap_err();
+    let refused = lab.restart(unknown).unwrap_err();
     assert!(refused.message.contains("does not know what"), "{refused:?}");
-    assert_eq!(shown(&lab, stranger), ShownState::Running);
+    assert_eq!(shown(&lab, unknown), ShownState::Running);
 }
 
 #[test]
-fn what_a_host_brought_and_never_started_is_not_queued_as_a_shell() {
+fn an_unknown_runner_that_never_started_is_not_queued() {
     let (mut lab, a, _) = two_hosts();
-    let (stranger, epoch) = (lab.fresh_runner_id(), Epoch { incarnation: 1, index: 1 });
-    lab.connect(a, "boot-a", 2, vec![lab.observed(stranger, epoch, 0, RunnerState::Starting)]);
+    let (unknown, epoch) = (lab.fresh_runner_id(), Epoch { incarnation: 1, index: 1 });
+    lab.connect(a, "boot-a", 2, vec![lab.observed(unknown, epoch, 0, RunnerState::Starting)]);
     let unstarted =
-        Observation { started_at: None, pid: 0, ..ended(&lab, stranger, epoch, because("lease_expired")) };
+        Observation { started_at: None, pid: 0, ..ended(&lab, unknown, epoch, because("lease_expired")) };
     lab.report(a, vec![unstarted]).unwrap();
-    assert!(!lab.state.runner(stranger).unwrap().is_live());
+    assert!(!lab.state.runner(unknown).unwrap().is_live());
 }
 
 #[test]
@@ -351,7 +354,7 @@ fn p13_maintenance_does_not_delay_the_fence_of_a_host_that_was_silent_before() {
     lab.unreachable(a).unwrap();
     lab.maintenance(30 * MINUTE).unwrap();
     lab.fence(a, HOLD_WAITED, &[runner]).unwrap();
-    // A host that makes contact again during it may be granted as much as the others.
+    // A host that reconnects during maintenance gets the longer lease too.
     let (other, _) = lab.placed(b, Stop, true);
     lab.unreachable(b).unwrap();
     lab.reachable(b).unwrap();
@@ -360,7 +363,7 @@ fn p13_maintenance_does_not_delay_the_fence_of_a_host_that_was_silent_before() {
 }
 
 #[test]
-fn p30_after_a_restore_a_removed_host_and_one_declared_dead_leave_the_same() {
+fn p30_after_a_restore_removing_a_host_and_declaring_it_dead_have_the_same_effect() {
     for remove in [true, false] {
         let (mut lab, a, b) = two_hosts();
         let (stopped, _) = lab.placed(a, Stop, true);
@@ -444,7 +447,7 @@ fn p8_the_copy_of_a_machine_does_not_take_the_originals_sessions_away() {
 }
 
 #[test]
-fn p11_a_machine_that_ends_nothing_by_itself_may_live_however_silent_it_is() {
+fn p11_a_runner_on_a_weakly_fenced_host_is_not_restarted_after_a_reboot() {
     let (mut lab, a, _) = two_hosts();
     let mut weak = lab.connect_command(a, "boot-a", 2, None, vec![]);
     weak.facts.fence = stratavore_model::Fence::Weak;
@@ -457,7 +460,7 @@ fn p11_a_machine_that_ends_nothing_by_itself_may_live_however_silent_it_is() {
 }
 
 #[test]
-fn p22_what_is_under_way_when_a_cluster_is_finalized_ends_by_the_new_ways() {
+fn p22_ends_in_progress_at_finalize_follow_the_new_rules() {
     let mut lab = lab::founded_at(5);
     lab.create_project("web", 50).unwrap();
     let (a, _) = lab.two_hosts(9);

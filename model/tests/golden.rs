@@ -1,5 +1,6 @@
-//! P22: what an entry does never changes by accident. A fixed history gives this digest in every version that knows its
-//! commands; a deliberate change comes as a new command version, and with a new history beside this one.
+//! Checks that the effect of a log entry never changes by accident (rule P22 in docs/protocol.md). A fixed
+//! history gives the same digest in every release that knows its commands; a deliberate change needs a new
+//! cluster version, with a new history beside the old one.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod lab;
@@ -30,7 +31,7 @@ fn hex(digest: [u8; 32]) -> String {
     digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The digests are written with the logs: `raft/src/record/replay.rs`.
+/// `raft/src/record/replay.rs` writes the digest files together with the stored logs.
 #[test]
 fn p22_the_history_of_version_5_gives_its_digest() {
     let stored = include_str!("../../raft/src/record/logs/version-5.digest");

@@ -1,5 +1,6 @@
-//! Long random command sequences. After every step: all invariants, agreement with the reference model, and a database
-//! written from the changes that rebuilds the very state. At the end: a second instance fed the same log is equal.
+//! Applies long random command sequences. After every step, the invariants must hold, the state must agree
+//! with the naive reference model, and the stored rows must rebuild it. At the end, a second instance replays
+//! the log.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -14,7 +15,7 @@ use std::sync::Arc;
 
 use lab::{Lab, admin, founded_at};
 use proptest::prelude::*;
-use reference::{Host, Reference, Seen};
+use reference::{Host, Reference, Reported};
 use shuffled::shuffle;
 use steps::{Step, steps, versions};
 use stratavore_model::command::{
@@ -57,7 +58,6 @@ fn outcome(reply: Result<Reply, stratavore_model::Rejected>) -> Result<(), Code>
 }
 
 impl Run {
-    /// Of a cluster of this version.
     fn new(version: u32) -> Self {
         let mut run = Self {
             lab: founded_at(version),
@@ -162,7 +162,7 @@ impl Run {
         }
     }
 
-    /// P25: the first answer, or a conflict, and never a second runner.
+    /// Repeats a request: it must get the first answer or a conflict (rule P25 in docs/protocol.md).
     fn retry(&mut self, request: u8, same: bool) {
         let Some(at) = pick(&self.requests, request) else { return };
         let (request, mut launch, first) = self.requests[at].clone();
@@ -202,7 +202,8 @@ impl Run {
         self.reference.follow_host_count();
     }
 
-    /// `upto`: how much of history the agent has seen, of 255; `list`: which of its runners it names.
+    /// `upto`: how much of the log the agent has seen, in 255ths; `list`: a bit mask of the runners it
+    /// reports.
     fn connect(
         &mut self,
         host: usize,
@@ -227,14 +228,14 @@ impl Run {
         let on_host = self.reference.runners.iter().filter(|r| r.host == Some(host));
         let on_host = on_host.filter_map(|r| Some((r, r.epoch?))).enumerate();
         let named = on_host.filter(|(at, _)| list >> (at % 64) & 1 == 1);
-        let covered = record.covered.iter().filter(|_| list >> 62 & 1 == 1).map(|(runner, epoch)| Seen {
+        let covered = record.covered.iter().filter(|_| list >> 62 & 1 == 1).map(|(runner, epoch)| Reported {
             runner: *runner,
             epoch: *epoch,
             rev: 9,
             state: if list >> 63 == 1 { RunnerState::Running } else { RunnerState::Failed },
         });
         let list: Vec<_> = named
-            .map(|(at, (r, epoch))| Seen {
+            .map(|(at, (r, epoch))| Reported {
                 runner: r.id,
                 epoch,
                 rev: r.rev + at as u64 % 2,
@@ -254,13 +255,13 @@ impl Run {
         assert_eq!(theirs, self.reference.connect(host, boot, connection, upto, &list, when));
     }
 
-    fn observation(&self, seen: Seen) -> stratavore_model::command::Observation {
+    fn observation(&self, seen: Reported) -> stratavore_model::command::Observation {
         let epoch = Epoch { incarnation: 1, index: seen.epoch };
         self.lab.observed(seen.runner, epoch, seen.rev, seen.state)
     }
 
     fn assign(&mut self, runner: u16, host: u8) {
-        // Mostly someone from the queue, sometimes anyone.
+        // Usually a queued runner, sometimes any.
         let queued: Vec<_> = (0..self.reference.runners.len())
             .filter(|at| self.reference.runners[*at].state == RunnerState::Pending)
             .collect();
@@ -286,7 +287,7 @@ impl Run {
         let Some(at) = pick(&placed, runner) else { return };
         let runner = &placed[at];
         let (Some(host), Some(epoch)) = (runner.host, runner.epoch) else { return };
-        let seen = Seen {
+        let seen = Reported {
             runner: runner.id,
             epoch: if old_epoch { epoch - 1 } else { epoch },
             rev: runner.rev.saturating_add_signed(rev.into()),
@@ -298,7 +299,7 @@ impl Run {
         assert_eq!(theirs, self.reference.report(host, seen, self.lab.now.0));
     }
 
-    /// Mostly one of which this holds, sometimes any.
+    /// Picks a host: usually one for which `holds` is true, sometimes any.
     fn host_where(&self, number: u8, holds: impl Fn(usize) -> bool) -> Option<usize> {
         let some: Vec<_> = (0..self.reference.hosts.len()).filter(|at| holds(*at)).collect();
         let anyone = pick(&self.reference.hosts, number);
@@ -332,7 +333,7 @@ impl Run {
         }
     }
 
-    /// By id, so that a removed host is told from one that never was.
+    /// Names hosts by id, so that a removed host is distinguished from one that never existed.
     fn operate(&mut self, step: &Step) {
         match *step {
             Step::Cordon { host, cordoned } => {
@@ -434,7 +435,7 @@ fn replay(log: &[Entry], term: u64) -> (State, Vec<Arc<RecordedEvent>>) {
     for (at, entry) in log.iter().enumerate() {
         let position = LogPosition { index: at as u64 + 1, term };
         events.extend(apply(&mut state, &mut changes, position, entry).events);
-        // As often as a store that restarts after every few entries.
+        // Rebuilds the state from its rows now and then, as a restart does.
         if at % 50 == 49 {
             state = State::from_rows(state.rows());
         }
@@ -445,8 +446,8 @@ fn replay(log: &[Entry], term: u64) -> (State, Vec<Arc<RecordedEvent>>) {
 /// The number of cases in PROPTEST_CASES, or by default as many as take a few seconds.
 fn config() -> ProptestConfig {
     let asked = ProptestConfig::default();
-    let unasked = 256;
-    ProptestConfig { cases: if asked.cases == unasked { 8 } else { asked.cases }, ..asked }
+    let proptest_default = 256;
+    ProptestConfig { cases: if asked.cases == proptest_default { 8 } else { asked.cases }, ..asked }
 }
 
 proptest! {

@@ -1,4 +1,4 @@
-//! Bounds of tokens.
+//! Tests the limit on the number of join tokens.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod lab;
@@ -6,7 +6,7 @@ mod lab;
 use lab::Lab;
 use stratavore_model::{Code, Command, Role};
 
-/// The largest farm, whose hosts may all be about to join.
+/// The most hosts that a cluster supports; all of them may be about to join.
 const FARM: usize = 20_000;
 
 #[test]

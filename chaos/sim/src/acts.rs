@@ -1,4 +1,6 @@
-//! Simulated human actions: users launch, kill and restart; operators move hosts, end dead runners, and plan outages.
+//! Simulates what people do: users launch, kill and restart runners; operators drain hosts, declare runners
+//! dead and announce outages. Each such action is an `Act`. The seed decides when it happens, and gives it
+//! random numbers that choose its target and its details.
 
 use stratavore_model::command::{
     CordonHost, DeclareHostDead, DeclareRunnerDead, DrainHost, Finalize, Joiner, Kill, Launch, RedeemToken,
@@ -43,31 +45,31 @@ kinds! {
     KillForce = "act-kill-force", 60;
     Restart = "act-restart", 30;
     Quota = "act-quota", 80;
-    /// Right after launches, so that some runners wait and some run.
+    /// Lowers a quota right after some launches, so that some runners are waiting and some are running.
     QuotaFalls = "act-quota-falls", 60;
     ClockReset = "act-clock-reset", 120;
     Cordon = "act-cordon", 80;
     Uncordon = "act-uncordon", 30;
     Drain = "act-drain", 120;
     RemoveHost = "act-remove-host", 250;
-    /// Two machines present one token.
+    /// Two machines try to join with the same token.
     AddHost = "act-add-host", 150;
     RemoveNode = "act-remove-node", 200;
     AddNode = "act-add-node", 200;
     Maintenance = "act-maintenance", 150;
-    /// Only of what is dead.
+    /// Done only for a runner that is really dead.
     DeclareRunnerDead = "act-declare-runner-dead", 60;
     DeclareHostDead = "act-declare-host-dead", 60;
     Finalize = "act-finalize", 100;
     Reinstall = "act-reinstall", 200;
-    /// For a host that joined after the backup.
+    /// Rejoins a host that a restored cluster does not know because the host joined after the backup.
     BringBack = "act-bring-back", 60;
 }
 
 /// One more than the maximum number of voters.
 const NODES_MAX: usize = 6;
 
-/// One act of a plan.
+/// One planned action. `whom` and `how` are random numbers that choose its target and its details.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Act {
     pub(super) at: Ns,
@@ -152,7 +154,7 @@ impl World {
             1 => lease.hold_max_ms,
             _ => 0,
         };
-        // Some are for one host only, by its name.
+        // One launch in eight asks for a particular host by name.
         let named = drawn_host(&self.log.mirror, how >> 40, |_| true).filter(|_| how >> 32 & 7 == 0);
         let host = named.and_then(|host| self.log.mirror.host(host)).map(|host| host.name.to_string());
         let spec = RunnerSpec {
@@ -163,7 +165,7 @@ impl World {
             ..RunnerSpec::default()
         };
         let count = usize::try_from(1 + (how >> 24 & 1)).unwrap_or(1);
-        // The node fills them in.
+        // The ids are placeholders; the node that receives the request generates real ones.
         let ids = vec![RunnerId::from_random([0; RunnerId::LENGTH]); count];
         let project = name.parse().ok()?;
         Some(Command::Launch(Launch { project, ids, name: None, spec, no_queue: false }))
@@ -179,7 +181,7 @@ impl World {
         Some(Command::DeclareRunnerDead(DeclareRunnerDead { runner: runner.to_string(), seen: self.seen() }))
     }
 
-    /// What an operator sees at the moment.
+    /// The log position that the operator sees. A declaration does not apply to runners started after it.
     fn seen(&self) -> Option<Epoch> {
         Some(Epoch { incarnation: self.log.mirror.incarnation(), index: self.log.committed() })
     }
@@ -191,7 +193,7 @@ impl World {
         Some(Command::DeclareHostDead(DeclareHostDead { host, seen: self.seen() }))
     }
 
-    /// No machine of this identity is on.
+    /// Whether every machine with this host id is switched off.
     pub(super) fn is_off(&self, host: HostId) -> bool {
         let mut machines = self.machines.iter().filter(|machine| machine.host == host);
         machines.all(|machine| !machine.powered)
@@ -226,8 +228,9 @@ impl World {
         self.question(Question::Join(RedeemToken { token: id, secret_sha256: [7; 32], spki, joiner }));
     }
 
-    /// A restored backup may be older than what hosts remember of an end (P14): then an operator has to declare the runner dead.
-    fn vouch_for_forgotten(&mut self) {
+    /// Declares dead the runners whose end no host can report any more. A restored backup may show a runner
+    /// as alive although its host has already deleted the record of its end (rule P14 in docs/protocol.md).
+    fn declare_unreported_dead(&mut self) {
         let state = &self.log.mirror;
         let forgotten = self.machines.iter().flat_map(|machine| &machine.disk.forgotten);
         let lost = forgotten.filter_map(|key| {
@@ -237,12 +240,12 @@ impl World {
         });
         for runner in lost.collect::<Vec<_>>() {
             let (runner, seen) = (runner.to_string(), self.seen());
-            self.insist(Command::DeclareRunnerDead(DeclareRunnerDead { runner, seen }));
+            self.ask_until_done(Command::DeclareRunnerDead(DeclareRunnerDead { runner, seen }));
         }
     }
 
     /// When everything heals, an operator reverts the changes that people made.
-    pub(super) fn put_right(&mut self) {
+    pub(super) fn undo_operator_changes(&mut self) {
         let hosts: Vec<(HostId, bool)> = self
             .log
             .mirror
@@ -254,14 +257,14 @@ impl World {
             let working = self.machines.iter().any(|machine| machine.host == host && !machine.retired);
             let host = host.to_string();
             if !working {
-                self.insist(Command::RemoveHost(RemoveHost { host, force: true }));
+                self.ask_until_done(Command::RemoveHost(RemoveHost { host, force: true }));
             } else if cordoned {
-                self.insist(Command::CordonHost(CordonHost { host, cordoned: false }));
+                self.ask_until_done(Command::CordonHost(CordonHost { host, cordoned: false }));
             }
         }
         self.bring_all_back();
-        self.vouch_for_forgotten();
-        self.insist(Command::SetMaintenance(SetMaintenance { for_ms: 0 }));
+        self.declare_unreported_dead();
+        self.ask_until_done(Command::SetMaintenance(SetMaintenance { for_ms: 0 }));
     }
 }
 

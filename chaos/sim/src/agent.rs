@@ -1,5 +1,8 @@
-//! The simulated process around the agent's core, like `agent/src/shell` in the product: executes effects and feeds their results back.
-//! It makes no decisions.
+//! Simulates the agent process around the product's decision logic (`Core`), like `agent/src/shell` does in
+//! the product: it executes the core's effects and feeds their results back, and makes no decisions. A shim
+//! is the small process that supervises one runner and outlives the agent. The agent keeps a directory on
+//! disk for each runner, and after a restart it uses these to reconnect to (adopt) the shims. A mutant is a
+//! bug that the simulation injects on purpose.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -16,17 +19,17 @@ use stratavore_proto::v1::{agent_message, node_message};
 use super::clock::{MS, Ns, SECOND};
 use super::dial::Search;
 use super::ledger::{DISK_PERIOD, Op};
-use super::link::Word;
+use super::link::LinkMessage;
 use super::machine::Dir;
 use super::mutant::Mutant;
-use super::world::{What, World};
+use super::world::{SimEvent, World};
 
 /// As in the agent: a directory whose state is unclear is checked again, and a shim that accepts no stop request for this long is
 /// killed.
 const READOPT_PAUSE: Ns = SECOND;
-const MUTE_MAX: Ns = 16 * SECOND;
+const UNRESPONSIVE_MAX: Ns = 16 * SECOND;
 
-/// The process.
+/// The in-memory state of an agent process; a crash loses all of it.
 #[derive(Debug)]
 pub(super) struct Agent {
     pub(super) core: Core,
@@ -35,21 +38,22 @@ pub(super) struct Agent {
     pub(super) ops: VecDeque<Op>,
     pub(super) batch_due: bool,
     pub(super) disk_full: bool,
-    /// Shims that it follows.
+    /// The shims whose reports the agent receives.
     pub(super) attached: BTreeSet<RunnerKey>,
-    pub(super) told_at: BTreeMap<RunnerKey, Ns>,
+    pub(super) last_event_at: BTreeMap<RunnerKey, Ns>,
     pub(super) link: Option<usize>,
     pub(super) search: Option<Search>,
     pub(super) tries: u64,
     pub(super) failures: u32,
-    /// P1: when a node of the followed incarnation last answered, or until when the agent may pause.
+    /// When a node of the host's own cluster last answered, plus any pause in renewals that the node allowed.
+    /// The agent tries a restored cluster only after a long silence (rule P1 in docs/protocol.md).
     pub(super) answered_at: Ns,
     pub(super) used: u64,
     tick_at: Ns,
 }
 
 impl World {
-    /// The process starts: everything it knows comes from the directory.
+    /// Starts the agent process, which rebuilds its state from its data directory.
     pub(super) fn start_agent(&mut self, machine: usize) {
         let subject = &self.machines[machine];
         if subject.agent.is_some()
@@ -61,7 +65,7 @@ impl World {
         }
         let name = subject.name.clone();
         self.note(|| format!("the agent of {name} starts"));
-        self.take_back(machine);
+        self.recover_shims(machine);
         let mut inventory = Inventory { seen: self.machines[machine].disk.seen, ..Inventory::default() };
         let keys: Vec<RunnerKey> = self.machines[machine].disk.dirs.keys().cloned().collect();
         let mut attached = BTreeSet::new();
@@ -69,7 +73,7 @@ impl World {
             self.adopt(machine, &key, &mut inventory, &mut attached);
         }
         if self.is(Mutant::RestartRenewsLease) {
-            attached.iter().for_each(|key| self.lease_anew(machine, key));
+            attached.iter().for_each(|key| self.refresh_deadline(machine, key));
         }
         let (observed, unclear) = (attached.clone(), inventory.undetermined.clone());
         let identity = self.identity(machine);
@@ -83,7 +87,7 @@ impl World {
             batch_due: false,
             disk_full: false,
             attached,
-            told_at: BTreeMap::new(),
+            last_event_at: BTreeMap::new(),
             link: None,
             search: None,
             tries: 0,
@@ -96,9 +100,9 @@ impl World {
             self.follow(machine, &key, false);
         }
         for key in unclear {
-            self.at_agent(machine, MS, What::Readopt(key));
+            self.at_agent(machine, MS, SimEvent::Readopt(key));
         }
-        self.at_agent(machine, DISK_PERIOD, What::DiskLook);
+        self.at_agent(machine, DISK_PERIOD, SimEvent::CheckDisk);
         self.dial(machine, None);
     }
 
@@ -153,10 +157,10 @@ impl World {
             agent.attached.insert(key.clone());
         }
         if again {
-            self.tell(machine, key, RunnerEvent::Readopted(report.clone()));
+            self.notify_agent(machine, key, RunnerEvent::Readopted(report.clone()));
         }
-        self.tell(machine, key, RunnerEvent::Observed(report));
-        self.tell(machine, key, RunnerEvent::LeaseReported(Some(held)));
+        self.notify_agent(machine, key, RunnerEvent::Observed(report));
+        self.notify_agent(machine, key, RunnerEvent::LeaseReported(Some(held)));
     }
 
     /// A shim died without reporting: kills its remaining processes and writes the record now.
@@ -188,27 +192,29 @@ impl World {
         report
     }
 
-    pub(super) fn agent_turn(&mut self, machine: usize, what: What) {
+    pub(super) fn agent_turn(&mut self, machine: usize, what: SimEvent) {
         match what {
-            What::Dialled { node, life, try_number } => self.dialled(machine, node, life, try_number),
-            What::Redial => self.redial(machine),
-            What::TrialTimeout(link) => self.trial_timeout(machine, link),
-            What::Down { link, word } => self.hear_node(machine, link, *word),
-            What::AgentLinkGone(link) => self.link_gone(machine, link),
-            What::Tick => self.tick(machine),
-            What::Batch => self.batch(machine),
-            What::Told(key, event) => self.core(machine, |core, out| on_runner(core, &key, *event, out)),
-            What::Wish(key) => self.deliver_wish(machine, &key),
-            What::Stop { key, force, reason } => self.order_stop(machine, &key, force, &reason),
-            What::Readopt(key) => self.readopt(machine, &key),
-            What::Reap(key) => self.reap(machine, &key),
-            What::DiskLook => self.look_at_disk(machine),
-            What::Halt => self.halt(machine),
+            SimEvent::Dialled { node, life, try_number } => self.dialled(machine, node, life, try_number),
+            SimEvent::Redial => self.redial(machine),
+            SimEvent::TrialTimeout(link) => self.trial_timeout(machine, link),
+            SimEvent::Down { link, payload } => self.receive_from_node(machine, link, *payload),
+            SimEvent::AgentLinkGone(link) => self.link_gone(machine, link),
+            SimEvent::Tick => self.tick(machine),
+            SimEvent::Batch => self.batch(machine),
+            SimEvent::FromShim(key, event) => {
+                self.core(machine, |core, out| on_runner(core, &key, *event, out))
+            }
+            SimEvent::DeliverDeadline(key) => self.deliver_deadline(machine, &key),
+            SimEvent::Stop { key, force, reason } => self.order_stop(machine, &key, force, &reason),
+            SimEvent::Readopt(key) => self.readopt(machine, &key),
+            SimEvent::Reap(key) => self.reap(machine, &key),
+            SimEvent::CheckDisk => self.check_disk(machine),
+            SimEvent::Halt => self.halt(machine),
             _ => {}
         }
     }
 
-    /// Feeds the core and carries out what it asks for.
+    /// Gives the core one input and executes the effects that it returns.
     pub(super) fn core(&mut self, machine: usize, input: impl FnOnce(&mut Core, &mut Effects)) {
         let mut out = Effects::new();
         let Some(agent) = &mut self.machines[machine].agent else { return };
@@ -224,7 +230,7 @@ impl World {
         while let Some(agent) = &mut self.machines[machine].agent {
             let Some(link) = agent.link else { return };
             let Some(observed) = agent.core.take_observed() else { return };
-            self.tell_node(link, agent_message::Message::Observed(observed));
+            self.send_to_node(link, agent_message::Message::Observed(observed));
         }
     }
 
@@ -238,7 +244,7 @@ impl World {
         let at = clock.when(next_ns).max(now + 1);
         if at < agent.tick_at {
             agent.tick_at = at;
-            self.at_agent(machine, at - now, What::Tick);
+            self.at_agent(machine, at - now, SimEvent::Tick);
         }
     }
 
@@ -267,55 +273,59 @@ impl World {
             Effect::SetDeadline { key, deadline, lower } => {
                 let agent = self.machines[machine].agent.as_ref();
                 if agent.is_some_and(|agent| agent.deadlines.want(&key, deadline, lower)) {
-                    self.at_agent(machine, MS, What::Wish(key));
+                    self.at_agent(machine, MS, SimEvent::DeliverDeadline(key));
                 }
             }
             Effect::Stop { key, force, reason } => {
-                self.at_agent(machine, MS, What::Stop { key, force, reason });
+                self.at_agent(machine, MS, SimEvent::Stop { key, force, reason });
             }
-            Effect::DismissShim { key } => self.at_agent(machine, 2 * MS, What::Reap(key)),
+            Effect::DismissShim { key } => self.at_agent(machine, 2 * MS, SimEvent::Reap(key)),
             Effect::RereadExit { key } => self.recall(machine, &key),
             Effect::Send(message) => {
                 if let Some(link) = self.machines[machine].agent.as_ref().and_then(|agent| agent.link) {
-                    self.tell_node(link, *message);
+                    self.send_to_node(link, *message);
                 }
             }
             Effect::ReportLoad => {}
-            Effect::Failover(wish) => self.look_for_another(machine, wish.kind),
+            Effect::Failover(request) => self.seek_other_node(machine, request.kind),
             Effect::Exit(finish) => self.finished(machine, finish),
         }
     }
 
-    /// A directory that has had a shim is adopted instead: starting is idempotent (P2).
+    /// Starts a shim. If the directory has had a shim before, adopts that one instead, so that a command is
+    /// never executed twice (rule P2).
     fn spawn(&mut self, machine: usize, key: &RunnerKey, start: &v1::RunnerStart, deadline: Deadline) {
         let subject = &self.machines[machine];
         let used = |dir: &Dir| dir.identity.is_some() || dir.record.is_some();
         let taken = subject.shims.get(key).is_some_and(|shim| shim.alive)
             || subject.disk.dirs.get(key).is_none_or(used);
         if taken {
-            return self.at_agent(machine, MS, What::Readopt(key.clone()));
+            return self.at_agent(machine, MS, SimEvent::Readopt(key.clone()));
         }
         self.fork_shim(machine, key, start, deadline);
     }
 
-    fn deliver_wish(&mut self, machine: usize, key: &RunnerKey) {
+    fn deliver_deadline(&mut self, machine: usize, key: &RunnerKey) {
         let Some(agent) = &self.machines[machine].agent else { return };
-        let Some(wish) = agent.deadlines.next(key) else { return };
+        let Some(request) = agent.deadlines.next(key) else { return };
         let follows = agent.attached.contains(key);
         let subject = &mut self.machines[machine];
         if let Some(shim) = subject.shims.get_mut(key).filter(|shim| shim.alive && follows) {
             let answers = shim.answers();
-            let told = answers.then(|| {
-                shim.set_lease(wire::SetLease { deadline_ns: wish.deadline.to_wire(), lower: wish.lower });
+            let reported = answers.then(|| {
+                shim.set_lease(wire::SetLease {
+                    deadline_ns: request.deadline.to_wire(),
+                    lower: request.lower,
+                });
                 shim.held()
             });
-            if let (Some(held), Some(dir)) = (told, subject.disk.dirs.get_mut(key)) {
+            if let (Some(held), Some(dir)) = (reported, subject.disk.dirs.get_mut(key)) {
                 dir.deadline_ns = held.deadline.to_wire();
             }
-            self.tell(machine, key, RunnerEvent::LeaseReported(told));
+            self.notify_agent(machine, key, RunnerEvent::LeaseReported(reported));
             self.schedule_wake(machine, key);
         }
-        self.at_agent(machine, MS, What::Wish(key.clone()));
+        self.at_agent(machine, MS, SimEvent::DeliverDeadline(key.clone()));
     }
 
     fn order_stop(&mut self, machine: usize, key: &RunnerKey, force: bool, reason: &str) {
@@ -323,17 +333,17 @@ impl World {
         let (follows, now) = (agent.attached.contains(key), self.now);
         let Some(shim) = self.machines[machine].shims.get_mut(key).filter(|shim| shim.alive) else { return };
         if shim.answers() {
-            shim.mute_since = None;
+            shim.unresponsive_since = None;
             if follows {
                 self.stop_shim(machine, key, force, reason);
             }
             return;
         }
-        if now - *shim.mute_since.get_or_insert(now) >= MUTE_MAX {
+        if now - *shim.unresponsive_since.get_or_insert(now) >= UNRESPONSIVE_MAX {
             return self.shim_dies(machine, key, "it takes no order to stop");
         }
         let (key, reason) = (key.clone(), reason.to_owned());
-        self.at_agent(machine, SECOND, What::Stop { key, force, reason });
+        self.at_agent(machine, SECOND, SimEvent::Stop { key, force, reason });
     }
 
     fn readopt(&mut self, machine: usize, key: &RunnerKey) {
@@ -341,7 +351,7 @@ impl World {
         if let Some(agent) = &mut subject.agent {
             agent.attached.remove(key);
         }
-        let again = |world: &mut Self, after| world.at_agent(machine, after, What::Readopt(key.clone()));
+        let again = |world: &mut Self, after| world.at_agent(machine, after, SimEvent::Readopt(key.clone()));
         if let Some(shim) = subject.shims.get(key).filter(|shim| shim.alive) {
             if shim.answers() {
                 return self.follow(machine, key, true);
@@ -356,7 +366,7 @@ impl World {
             _ => Some(RunnerEvent::StartDeferred { cause: "the shim left no trace".to_owned() }),
         };
         if let Some(event) = event {
-            self.at_agent(machine, MS, What::Told(key.clone(), Box::new(event)));
+            self.at_agent(machine, MS, SimEvent::FromShim(key.clone(), Box::new(event)));
         }
     }
 
@@ -381,7 +391,7 @@ impl World {
     pub(super) fn take_message(&mut self, machine: usize, mut message: node_message::Message) {
         let now_ns = self.machines[machine].boottime_ns(self.now);
         if let node_message::Message::Desired(desired) = &mut message {
-            self.forget_what_ran(desired);
+            self.hide_what_ran(desired);
         }
         self.core(machine, |core, out| on_message(core, message, now_ns, out));
     }
@@ -391,13 +401,13 @@ impl World {
         if let LinkEvent::Up(welcome) = &mut event
             && let Some(desired) = &mut welcome.desired
         {
-            self.forget_what_ran(desired);
+            self.hide_what_ran(desired);
         }
         self.core(machine, |core, out| on_link(core, event, now_ns, out));
     }
 
-    /// Used only by a mutant agent.
-    fn forget_what_ran(&self, desired: &mut v1::Desired) {
+    /// For two mutants: hides from the agent which runners the cluster has already seen running.
+    fn hide_what_ran(&self, desired: &mut v1::Desired) {
         if self.is(Mutant::StartsWhatRan) {
             desired.runners.iter_mut().for_each(|order| order.ran = false);
         }
@@ -406,8 +416,8 @@ impl World {
         }
     }
 
-    fn hear_node(&mut self, machine: usize, link: usize, word: Word) {
-        let Some(word) = self.arrives(link, word, false) else { return };
-        self.said(machine, link, word);
+    fn receive_from_node(&mut self, machine: usize, link: usize, payload: LinkMessage) {
+        let Some(payload) = self.arrives(link, payload, false) else { return };
+        self.on_link_message(machine, link, payload);
     }
 }

@@ -1,4 +1,6 @@
-//! Faults that target a specific moment or role. Random faults hit these only once in thousands of seeds.
+//! Faults that target a specific moment or role. Random faults hit these only once in thousands of seeds. A
+//! hold is how long a restartable runner may live without contact with the cluster. To fence a silent host is
+//! to declare its restartable runners dead, so that they can start elsewhere.
 
 use stratavore_model::Command;
 use stratavore_model::command::DrainHost;
@@ -8,7 +10,7 @@ use super::faults::{Fault, FaultKind};
 use super::world::World;
 
 impl World {
-    /// The planned fault, with its current target and duration.
+    /// Returns the planned fault with the target and duration that it needs at this moment.
     pub(super) fn aim(&self, fault: Fault) -> Fault {
         let hold = self.plan.lease.hold_ms * MS;
         // The end of the fault must find the same machine, even if others join meanwhile.

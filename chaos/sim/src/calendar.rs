@@ -11,9 +11,9 @@ use stratavore_node::sans_io::{Clocks, is_off};
 use super::clock::{Ns, SECOND, wall_ms};
 use super::faults::Fault;
 use super::node::node_id;
-use super::world::{What, World};
+use super::world::{SimEvent, World};
 
-/// By how much a wall clock is wrong, either way, at the most: a slow one, a wrong hour, a wrong date, a wrong year.
+/// The possible limits of a wall clock's error, in either direction: seconds, an hour, days, over a year.
 const WRONG_BY_MS: [u64; 4] = [4_000, 3_600_000, 5 * DAY_MS, 500 * DAY_MS];
 
 /// One in this many wrong clocks has lost its battery, and starts in 1970.
@@ -22,15 +22,15 @@ const WITHOUT_BATTERY: u64 = 8;
 /// The range of days that counts as "months".
 const DAYS: (u64, u64) = (20, 400);
 
-/// Everything is off this long before the months pass, and this much longer.
+/// When all machines go off, they are off for this long before the months pass, and for as long afterwards.
 const FARM_OFF: Ns = 3 * SECOND;
 
-/// The longest time for which a single machine ends up being off, and the part of it before the months: enough for every wait by the
-/// others, except with the longest holds.
+/// How long a single machine is off in total, and how much of that comes before the months pass. This
+/// outlasts every timeout of the other machines, except the longest ones for replacing runners.
 const ALONE_OFF: Ns = 200 * SECOND;
 const ALONE_BEFORE: Ns = 190 * SECOND;
 
-/// P4: as long as a node remembers what the others' clocks showed.
+/// How long a node remembers its samples of the other nodes' clocks (rule P4 in docs/protocol.md).
 const REMEMBERED: Ns = 600 * SECOND;
 
 /// How far ahead a wrong clock is when correct clocks show `now_ms`.
@@ -61,7 +61,7 @@ impl World {
     }
 
     /// Whether other nodes may consider this node's clock wrong, now or from remembered samples.
-    pub(super) fn is_doubtful(&self, node: usize) -> bool {
+    pub(super) fn has_suspect_clock(&self, node: usize) -> bool {
         let subject = &self.nodes[node];
         is_off(subject.ahead_ms) || subject.was_off_at.is_some_and(|at| self.now < at + REMEMBERED)
     }
@@ -76,7 +76,7 @@ impl World {
         }
     }
 
-    /// Nobody sets the clocks of this farm: each node and each host has a time of its own.
+    /// Gives every node and every host a different wrong wall clock.
     pub(super) fn set_all_clocks(&mut self) {
         let now_ms = self.wall(0);
         for node in 0..self.nodes.len() {
@@ -107,7 +107,7 @@ impl World {
             }
         };
         let days = DAYS.0 + (fault.other >> 8) % (DAYS.1 - DAYS.0);
-        self.at(self.now + before, What::Months { days });
+        self.at(self.now + before, SimEvent::Months { days });
     }
 
     pub(super) fn pass_months(&mut self, days: u64) {

@@ -16,24 +16,25 @@ use super::invariants::i20_heard::{RESET, Refusal};
 use super::mutant::Mutant;
 use super::node::{Done, Failure, node_id};
 use super::random::Random;
-use super::world::{What, World};
+use super::world::{SimEvent, World};
 
-/// Until a client asks another node, and until it gives up.
+/// How long a client waits before it asks another node, and before it gives up.
 const ASK_AGAIN: Ns = 5 * SECOND;
 const GIVE_UP: Ns = 30 * SECOND;
 
 /// How long a node proposes the same entry again.
 pub(super) const NODE_TIMEOUT: Ns = 15 * SECOND;
 
-/// People, each at a machine with a clock of its own.
+/// The number of simulated users. Each has a machine with its own wall clock.
 const PEOPLE: usize = 4;
 
-/// What is asked for.
+/// A client's request.
 #[derive(Debug, Clone)]
 pub(super) enum Question {
-    /// Under a request id (P25).
+    /// A user's command with its request id, which makes a retry take effect only once (rule P25 in
+    /// docs/protocol.md).
     User(Command, Uuid),
-    /// With a join token; the key is the retry's identity.
+    /// A request to join the cluster. The node recognises a retry by the joiner's key.
     Join(RedeemToken),
     /// A request to lower the cluster's time; `times` counts how often the node has done so for this request.
     Reset { request: Uuid, times: u8 },
@@ -49,11 +50,11 @@ impl Question {
     }
 }
 
-/// What came back.
+/// A node's answer to a client.
 #[derive(Debug)]
 pub(super) struct Answer {
     reply: Reply,
-    /// The incarnation of the state that it was read from.
+    /// The cluster's incarnation when it answered. Each restore from a backup raises this number.
     incarnation: u64,
 }
 
@@ -71,22 +72,22 @@ struct Client {
     answered: bool,
 }
 
-/// All clients, and what they know.
+/// All clients, and the answers that the final checks compare with the state.
 #[derive(Debug)]
 pub(super) struct Clients {
     clients: Vec<Client>,
     random: Random,
     /// How far ahead each person's clock is.
     clocks_ms: [i64; PEOPLE],
-    /// When every client made one more request, after all faults.
+    /// When the final round of requests was made, after all faults had ended.
     last_call: Option<Ns>,
-    /// Runners whose launch was acknowledged (I2).
+    /// Runners whose launch was acknowledged. They must never vanish (rule I2).
     pub(super) promised: Vec<RunnerId>,
-    /// P25: the request for which a node generated each runner id.
+    /// The request for which a node generated each runner id (rule P25).
     pub(super) asked: BTreeMap<RunnerId, Uuid>,
-    /// P25: the first answer to each launch.
+    /// The first answer to each launch (rule P25).
     pub(super) launched: BTreeMap<Uuid, Vec<RunnerId>>,
-    /// I9: the key that was told that it has joined with a token.
+    /// For each join token, the key that was told it had joined. A token must admit only one key (rule I9).
     pub(super) joined: BTreeMap<stratavore_model::TokenId, [u8; 32]>,
 }
 
@@ -119,7 +120,7 @@ impl Clients {
         self.clients.iter_mut().for_each(|client| client.until = client.until.min(now));
     }
 
-    /// A request made since the last call that has not been answered.
+    /// The name of a request from the final round that has got no answer, if there is one.
     pub(super) fn unheard(&self) -> Option<&'static str> {
         let last_call = self.last_call?;
         let unheard = self.clients.iter().find(|client| client.asked_at >= last_call && !client.answered);
@@ -133,7 +134,7 @@ impl Clients {
 }
 
 impl World {
-    /// A user asks.
+    /// Sends a user's command to some node.
     pub(super) fn ask(&mut self, command: Command) {
         self.ask_by_clock(|request| Question::User(command, request));
     }
@@ -150,19 +151,19 @@ impl World {
     }
 
     /// Acts as an operator making repairs: retries until done, even when most nodes are gone.
-    pub(super) fn insist(&mut self, command: Command) {
+    pub(super) fn ask_until_done(&mut self, command: Command) {
         self.ask(command);
-        self.be_patient();
+        self.extend_timeout();
     }
 
-    /// Makes the most recent client wait longer.
-    pub(super) fn be_patient(&mut self) {
+    /// Makes the most recent client retry for longer before it gives up.
+    pub(super) fn extend_timeout(&mut self) {
         if let Some(client) = self.clients.clients.last_mut() {
             client.until += 10 * GIVE_UP;
         }
     }
 
-    /// Everything is healed: every request made now gets an answer.
+    /// Makes the final round of requests. All faults have ended, so each must get an answer.
     pub(super) fn ask_once_more(&mut self) {
         self.clients.last_call = Some(self.now);
         for _ in 0..PEOPLE {
@@ -190,7 +191,7 @@ impl World {
     }
 
     fn send_question(&mut self, number: usize) {
-        // Where nobody answers the next address is dialled at once.
+        // A client that finds a node down tries the next address immediately.
         let (drawn, nodes) = (self.clients.random.index(self.nodes.len()), self.nodes.len());
         let answers = (drawn..drawn + nodes).map(|node| node % nodes).find(|node| self.nodes[*node].up);
         let (node, up) = (answers.unwrap_or(drawn), answers.is_some());
@@ -200,9 +201,9 @@ impl World {
         let attempt = client.attempts;
         if up && !self.is_dropped() {
             let after = self.delay();
-            self.at_node(node, after, What::ClientAsks { client: number, attempt });
+            self.at_node(node, after, SimEvent::ClientAsks { client: number, attempt });
         }
-        self.at(self.now + ASK_AGAIN, What::ClientRetry { client: number, attempt });
+        self.at(self.now + ASK_AGAIN, SimEvent::ClientRetry { client: number, attempt });
     }
 
     pub(super) fn client_retry(&mut self, number: usize, attempt: u32) {
@@ -212,7 +213,7 @@ impl World {
         }
     }
 
-    /// At a node: new ids are generated for every attempt.
+    /// A request arrives at a node. The node generates new runner or host ids for every attempt.
     pub(super) fn client_asks(&mut self, node: usize, number: usize, attempt: u32) {
         let Some(mut question) = self.clients.clients.get(number).map(|client| client.question.clone())
         else {
@@ -226,7 +227,7 @@ impl World {
                     RunnerId::from_random(random)
                 });
                 clients.asked.extend(launch.ids.iter().map(|id| (*id, *request)));
-                launch.no_queue = self.is(Mutant::QuotaAtProposal) && self.has_room(node, launch);
+                launch.no_queue = self.is(Mutant::QuotaAtProposal) && self.has_capacity(node, launch);
             }
             Question::Join(redeem) => {
                 let fresh = self.fresh_host_id();
@@ -243,7 +244,7 @@ impl World {
     }
 
     /// The quota check of a mutant node.
-    fn has_room(&self, node: usize, launch: &Launch) -> bool {
+    fn has_capacity(&self, node: usize, launch: &Launch) -> bool {
         let state = &self.nodes[node].state;
         let max = state.project(&launch.project).map_or(0, |project| project.max_runners);
         launch.ids.len() as u64 + u64::from(state.admitted(&launch.project)) <= u64::from(max)
@@ -303,7 +304,7 @@ impl World {
             let after = self.delay();
             let incarnation = self.nodes[node].state.incarnation();
             let answer = Box::new(Answer { reply, incarnation });
-            self.at(self.now + after, What::ClientAnswer { client, attempt, answer });
+            self.at(self.now + after, SimEvent::ClientAnswer { client, attempt, answer });
         }
     }
 
@@ -340,16 +341,16 @@ impl World {
     /// As in the command line: a first attempt that was refused for its timestamp had no effect, so it is retried once with the
     /// cluster's time.
     fn client_refused(&mut self, number: usize, rejected: &Rejected) {
-        let told = cluster_time_from_refusal(&requests::refused(rejected.clone()));
+        let cluster_time = cluster_time_from_refusal(&requests::refused(rejected.clone()));
         let Some(client) = self.clients.clients.get(number) else { return };
         let (is_first, unsure) = (client.first == 1, client.sent > 1);
-        let anew = told.filter(|_| is_first && !unsure && !self.is(Mutant::RefusedForGood));
+        let anew = cluster_time.filter(|_| is_first && !unsure && !self.is(Mutant::RefusedForGood));
         self.check_refused(&Refusal {
             command: client.question.name(),
             rejected,
             asked_at: client.asked_at,
             clock_is_right: !is_off(client.ahead_ms),
-            goes_on: unsure || anew.is_some(),
+            continues: unsure || anew.is_some(),
         });
         let Some(request) = anew.map(|cluster_ms| self.clients.request_id(cluster_ms)) else { return };
         let Some(client) = self.clients.clients.get_mut(number) else { return };

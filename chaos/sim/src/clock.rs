@@ -1,27 +1,28 @@
 //! Virtual time, and the clocks of machines against it.
 
-/// True time since the beginning of the world, in nanoseconds.
+/// True time since the start of the simulation, in nanoseconds.
 pub(super) type Ns = u64;
 
 pub(super) const MS: Ns = 1_000_000;
 pub(super) const SECOND: Ns = 1000 * MS;
 
-/// The wall time at which every world begins, in ms of the Unix epoch.
+/// The wall time at which every simulation starts, in ms of the Unix epoch.
 const BEGAN_UNIX_MS: u64 = 1_700_000_000_000;
 
-/// A clock that counts evenly, a little wrong: CLOCK_BOOTTIME of a host, CLOCK_MONOTONIC of a node.
+/// A monotonic clock whose rate is slightly wrong: CLOCK_BOOTTIME of a host, CLOCK_MONOTONIC of a node.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Clock {
-    /// What it showed when it began, and when that was.
+    /// The clock showed `shown` at the true time `since`.
     shown: Ns,
     since: Ns,
-    /// Against true time, in millionths. P5 and P7 allow one percent either way.
+    /// The rate error in parts per million. The protocol allows one percent either way (rules P5, P7 in
+    /// docs/protocol.md).
     ppm: i64,
 }
 
 const MILLION: i128 = 1_000_000;
 
-/// The error of a clock that does not count.
+/// The rate error of a clock that has stopped.
 pub(super) const STANDS_STILL: i64 = -1_000_000;
 
 impl Clock {
@@ -50,8 +51,8 @@ pub(super) const fn wall_ms(now: Ns) -> u64 {
     BEGAN_UNIX_MS + now / MS
 }
 
-/// `12.345 s`, as printed in stories.
-pub(super) fn told(at: Ns) -> String {
+/// Formats a time as `12.345 s` for the event log.
+pub(super) fn format_time(at: Ns) -> String {
     format!("{:>8}.{:03} s", at / SECOND, at % SECOND / MS)
 }
 
@@ -60,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_shows_a_time_from_its_moment_on_and_not_before() {
+    fn when_is_the_inverse_of_at() {
         for ppm in [-10_000, -1, 0, 333, 10_000] {
             let clock = Clock::new(5 * SECOND, 77, ppm);
             for local in [6 * SECOND, 61 * SECOND + 12_345, 600 * SECOND] {

@@ -1,4 +1,6 @@
-//! Simulates `cluster clock reset`: requested both when the time is wrong and when it is not, and executed as the receiving node would.
+//! Simulates `cluster clock reset`, which sets the cluster's time back after a wrong clock has moved it
+//! ahead. Users request it both when the time is wrong and when it is not. The receiving node proposes the
+//! reset, checks a little later whether the time has stayed right, and repeats the reset if not.
 
 use stratavore_model::{Entry, Reply};
 use stratavore_node::sans_io::clock_reset::{DECIDED_WITHIN, RESETS_MAX, is_ahead, reset};
@@ -8,9 +10,9 @@ use super::clients::{NODE_TIMEOUT, Question};
 use super::clock::Ns;
 use super::founding::admin;
 use super::mutant::Mutant;
-use super::world::{What, World};
+use super::world::{SimEvent, World};
 
-/// A time that a node has lowered on request.
+/// A reset that has been committed and that the node has yet to check.
 #[derive(Debug)]
 pub(super) struct Lowered {
     client: usize,
@@ -26,14 +28,14 @@ impl World {
     }
 
     /// All clocks are right again. A user who sees that the cluster's time is wrong resets it.
-    pub(super) fn cure_clock(&mut self) {
+    pub(super) fn reset_wrong_clock(&mut self) {
         if is_ahead(&self.log.mirror, stratavore_model::Millis(self.wall(0))) {
             self.reset_clock();
-            self.be_patient();
+            self.extend_timeout();
         }
     }
 
-    /// What the node proposes, for the `times`th time.
+    /// The entry that the node proposes for a request that has already caused `times` resets.
     pub(super) fn reset_entry(&self, node: usize, request: Uuid, times: u8) -> Entry {
         let (id, command) = reset(&self.nodes[node].state, self.stamp(node), request, times);
         let id = if self.is(Mutant::ResetHasATime) { request } else { id };
@@ -41,7 +43,8 @@ impl World {
         Entry { actor: admin(), request_id: Some(id), at, term: None, command }
     }
 
-    /// The reset was committed: the result of the first attempt is the answer, and the node checks again a while later.
+    /// Handles a committed reset. The node answers the client if the reset was refused or has been repeated
+    /// too often; otherwise it checks the time again a little later.
     pub(super) fn time_lowered(
         &mut self,
         node: usize,
@@ -56,10 +59,10 @@ impl World {
         }
         let after = Ns::try_from(DECIDED_WITHIN.as_nanos()).unwrap_or(Ns::MAX);
         let lowered = Lowered { client, attempt, request, times: times + 1 };
-        self.at_node(node, after, What::ClockLook(lowered));
+        self.at_node(node, after, SimEvent::CheckReset(lowered));
     }
 
-    pub(super) fn look_at_time(&mut self, node: usize, lowered: Lowered) {
+    pub(super) fn check_reset(&mut self, node: usize, lowered: Lowered) {
         let Lowered { client, attempt, request, times } = lowered;
         if is_ahead(&self.nodes[node].state, self.stamp(node)) {
             let until = self.now + NODE_TIMEOUT;

@@ -1,4 +1,5 @@
-//! `stratavore-sim`: runs seeds, prints the story of one that fails, and summarises on one page what was tried.
+//! The main command of `stratavore-sim`. It runs one simulation for each random seed and prints a summary. If
+//! a seed fails, it removes the faults that the failure does not need and prints the event log.
 
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
@@ -10,16 +11,16 @@ use super::hunt::{check_build, mutant};
 use super::total::{Effort, Total};
 use super::{Case, FaultKind, MINUTES_DEFAULT, MINUTES_MAX, Mutant, Outcome, Trace, play, shrink};
 
-/// How long a failing case is made smaller.
+/// The time limit for minimising a failing case.
 const SHRINK_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Between two lines of progress.
+/// The interval between progress lines.
 const PROGRESS: Duration = Duration::from_secs(5);
 
-/// What the command was given.
+/// The command-line arguments.
 #[derive(Debug, Args)]
 pub struct Arguments {
-    /// Play one seed and tell its story if it fails.
+    /// Run one seed, and print its event log if it fails.
     #[arg(long, value_name = "N", conflicts_with_all = ["seeds", "replay"])]
     seed: Option<u64>,
     /// Play the seeds FROM, FROM+1, … up to but not including TO.
@@ -28,19 +29,19 @@ pub struct Arguments {
     /// Virtual minutes of each seed, before everything heals.
     #[arg(long, value_name = "V", default_value_t = MINUTES_DEFAULT, value_parser = clap::value_parser!(u64).range(1..=MINUTES_MAX))]
     minutes: u64,
-    /// Only this kind of fault (may be repeated).
+    /// Inject only this kind of fault (may be repeated).
     #[arg(long, value_name = "NAME", value_parser = fault)]
     fault: Vec<FaultKind>,
-    /// Play what a file written with --save holds.
+    /// Replay a case that was written with --save.
     #[arg(long, value_name = "FILE")]
     replay: Option<PathBuf>,
-    /// Make this mistake on purpose: MUTANTS.md. Needs a build with the feature `mutants`.
+    /// Inject this deliberate bug (see MUTANTS.md). Needs a build with the feature `mutants`.
     #[arg(long, value_name = "ID", value_parser = mutant)]
     mutant: Option<Mutant>,
-    /// Write the failing case, made as small as it goes, to a file.
+    /// Write the minimised failing case to a file.
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
-    /// Do not make a failing case small: tell its story as it is.
+    /// Do not minimise a failing case: print its event log as it is.
     #[arg(long)]
     whole: bool,
     /// Seeds played at once; each takes one core.
@@ -66,9 +67,10 @@ pub(super) fn range(text: &str) -> Result<(u64, u64), String> {
     }
 }
 
-/// Runs the command; whether everything held.
+/// Runs the command and returns whether every check passed.
 ///
 /// # Errors
+///
 /// When a trace cannot be read or written.
 pub fn run(arguments: &Arguments) -> anyhow::Result<bool> {
     if let Some(path) = &arguments.replay {
@@ -79,7 +81,7 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<bool> {
                 "note: what happens differs from what the file's digest says: the programs have changed"
             );
         }
-        return Ok(tell(&trace.case, &outcome));
+        return Ok(print_outcome(&trace.case, &outcome));
     }
     if arguments.mutant.is_some() {
         check_build()?;
@@ -95,12 +97,12 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<bool> {
     let (took_s, cpu_s) = (began.elapsed().as_secs_f64(), cpu_s() - cpu);
     print!("{}", total.page((from, to), Effort { minutes: arguments.minutes, cores, took_s, cpu_s }));
     if let Some(seed) = total.failed.keys().next() {
-        tell_smallest(arguments, *seed)?;
+        print_minimised(arguments, *seed)?;
     }
     Ok(total.failed.is_empty())
 }
 
-/// Worlds played at once unless told otherwise.
+/// The default number of simulations that run in parallel.
 pub(super) fn cores() -> u64 {
     std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64)
 }
@@ -116,7 +118,7 @@ fn case(arguments: &Arguments, seed: u64) -> Case {
 }
 
 fn play_all(arguments: &Arguments, from: u64, to: u64, cores: u64) -> Total {
-    let (total, told) = (Mutex::new(Total::new(from, to)), Mutex::new(Instant::now()));
+    let (total, printed_at) = (Mutex::new(Total::new(from, to)), Mutex::new(Instant::now()));
     let take = || total.lock().ok()?.take();
     std::thread::scope(|scope| {
         for _ in 0..cores {
@@ -127,7 +129,7 @@ fn play_all(arguments: &Arguments, from: u64, to: u64, cores: u64) -> Total {
                     if let Some(what) = total.add(seed, &outcome) {
                         eprintln!("  seed {seed} fails: {what}");
                     }
-                    progress(&told, &total);
+                    progress(&printed_at, &total);
                 }
             });
         }
@@ -135,17 +137,17 @@ fn play_all(arguments: &Arguments, from: u64, to: u64, cores: u64) -> Total {
     total.into_inner().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn progress(told: &Mutex<Instant>, total: &Total) {
-    let Ok(mut told) = told.lock() else { return };
-    if told.elapsed() >= PROGRESS {
-        *told = Instant::now();
+fn progress(printed_at: &Mutex<Instant>, total: &Total) {
+    let Ok(mut printed_at) = printed_at.lock() else { return };
+    if printed_at.elapsed() >= PROGRESS {
+        *printed_at = Instant::now();
         eprintln!("  {}", total.progress());
     }
 }
 
-/// A panic of the product is a failure like others.
-pub(super) fn play_safely(case: &Case, told: bool) -> Outcome {
-    std::panic::catch_unwind(|| play(case, told)).unwrap_or_else(|panic| {
+/// Runs a case, and reports a panic of the product as an ordinary failure.
+pub(super) fn play_safely(case: &Case, keep_log: bool) -> Outcome {
+    std::panic::catch_unwind(|| play(case, keep_log)).unwrap_or_else(|panic| {
         let what = panic
             .downcast_ref::<String>()
             .cloned()
@@ -155,15 +157,15 @@ pub(super) fn play_safely(case: &Case, told: bool) -> Outcome {
     })
 }
 
-fn tell_smallest(arguments: &Arguments, seed: u64) -> anyhow::Result<()> {
+fn print_minimised(arguments: &Arguments, seed: u64) -> anyhow::Result<()> {
     let whole = case(arguments, seed);
     let max_wait = if arguments.whole { Duration::ZERO } else { SHRINK_TIMEOUT };
     if !arguments.whole {
         eprintln!("making seed {seed} small, for at most {} s", max_wait.as_secs());
     }
-    let shrunk = std::panic::catch_unwind(|| shrink(&whole, max_wait, &mut |said| eprintln!("  {said}")));
+    let shrunk = std::panic::catch_unwind(|| shrink(&whole, max_wait, &mut |line| eprintln!("  {line}")));
     let (case, outcome) = shrunk.unwrap_or_else(|_| (whole.clone(), play_safely(&whole, true)));
-    tell(&case, &outcome);
+    print_outcome(&case, &outcome);
     if let Some(path) = &arguments.save {
         Trace { case, digest: outcome.digest }.write(path)?;
         println!("run: stratavore-sim --replay {}", path.display());
@@ -173,8 +175,8 @@ fn tell_smallest(arguments: &Arguments, seed: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The story of one case; whether it held.
-fn tell(case: &Case, outcome: &Outcome) -> bool {
+/// Prints the event log and the result of one case, and returns whether it passed.
+fn print_outcome(case: &Case, outcome: &Outcome) -> bool {
     for line in &outcome.story {
         println!("{line}");
     }
@@ -190,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_and_faults_that_mean_nothing_are_refused_in_words() {
+    fn invalid_ranges_and_faults_are_refused_with_a_reason() {
         assert_eq!(range("1..500"), Ok((1, 500)));
         assert!(range("5..5").unwrap_err().contains("no seed lies in 5..5"));
         assert!(range("7").unwrap_err().contains("FROM..TO"));

@@ -1,6 +1,7 @@
-//! Stand-in for Raft: an oracle of the committed sequence. It has elections, leaders that do not know they were deposed, entries that
-//! are lost with a leader or survive it under their old term, and proposals whose outcome is never reported. It keeps Raft's guarantees:
-//! one sequence, one leader per term, and followers confirm a round only for the real leader.
+//! Replaces Raft in the simulation with one global log that all nodes read. It has elections, leaders that do
+//! not know they were deposed, entries that are lost with a leader or survive it under their old term, and
+//! proposals whose outcome is never reported. It keeps Raft's guarantees: one sequence of entries, one leader
+//! per term, and followers that confirm a leadership check (a round) only for the real leader.
 
 use std::rc::Rc;
 
@@ -11,10 +12,10 @@ use stratavore_node::sans_io::MemberInfo;
 use super::clock::{MS, Ns, SECOND};
 use super::invariants::{Step, i12_same_everywhere};
 use super::mutant::{Mutant, Replica, apply};
-use super::network::Spot;
+use super::network::Endpoint;
 use super::node::Ask;
 use super::random::Random;
-use super::world::{What, World};
+use super::world::{SimEvent, World};
 
 /// A follower that lags by more gets a snapshot: its applied index jumps.
 const SNAPSHOT_LAG: usize = 40;
@@ -25,17 +26,18 @@ const ROUND_TIMEOUT: Ns = SECOND;
 /// The worst-case time to sync a log on a disk that is overloaded, but not enough for raft to give up.
 const SYNC_MAX: Ns = 3 * SECOND;
 
-/// Until a leader without quorum tries again to commit.
+/// How long a leader without quorum waits before it tries again to commit.
 const COMMIT_RETRY: Ns = 50 * MS;
 
-/// One index of the sequence.
+/// One committed log entry.
 #[derive(Debug)]
 pub(super) struct Slot {
     pub(super) term: u64,
     /// None: a leader's first, empty entry.
     pub(super) entry: Option<Rc<Entry>>,
     pub(super) reply: Option<Reply>,
-    /// I12: digest of the state after this entry, at indexes where nodes are checked.
+    /// The digest that every node's state must have after this entry (rule I12 in docs/protocol.md). Only
+    /// some indexes have one.
     pub(super) digest: Option<[u8; 32]>,
 }
 
@@ -54,23 +56,23 @@ struct Pending {
     from: Option<Proposer>,
 }
 
-/// The oracle.
+/// The global log and the true leader.
 #[derive(Debug)]
 pub(super) struct Consensus {
-    /// Index n at place n - 1.
+    /// The committed entries; log index n is at position n - 1.
     pub(super) slots: Vec<Slot>,
     /// Appended by the present leader, not committed.
     tail: Vec<Pending>,
     pub(super) leader: Option<usize>,
     pub(super) term: u64,
-    /// The term's own first commit is done.
+    /// Whether the leader has committed the first entry of its term.
     pub(super) began: bool,
     commit_due: bool,
-    /// P21: raft's own configuration.
+    /// Raft's own list of voters and learners (rule P21).
     pub(super) members: Vec<MemberInfo>,
     silent_since: Option<Ns>,
     max_wait: Ns,
-    /// The state after the last committed entry, before any node has heard of it.
+    /// The state after the last committed entry. It is updated before any node applies that entry.
     pub(super) mirror: State,
     pub(super) random: Random,
 }
@@ -100,7 +102,7 @@ impl Consensus {
         self.random.between(SECOND, 2 * SECOND)
     }
 
-    /// Restore: nothing after `index` ever happened.
+    /// Discards everything after `index`, as a restore from a backup does.
     pub(super) fn cut(&mut self, index: u64, mirror: State) {
         self.slots.truncate(usize::try_from(index).unwrap_or(0));
         self.tail.clear();
@@ -113,13 +115,13 @@ impl Consensus {
 }
 
 impl World {
-    /// Whether the two hear each other.
+    /// Whether `other` is running and the two nodes can reach each other.
     pub(super) fn hears(&self, node: usize, other: usize) -> bool {
         let answers = self.nodes.get(other).is_some_and(|there| there.up && there.paused == 0);
-        other == node || (answers && self.network.is_joined(Spot::Node(node), Spot::Node(other)))
+        other == node || (answers && self.network.is_connected(Endpoint::Node(node), Endpoint::Node(other)))
     }
 
-    /// Whether the node and enough voters hear each other.
+    /// Whether the node can exchange messages with a majority of the voters.
     pub(super) fn has_quorum(&self, node: usize) -> bool {
         let heard = self.voters().filter(|other| self.hears(node, *other)).count();
         2 * heard > self.voters().count()
@@ -137,7 +139,7 @@ impl World {
     /// Tracks which nodes can lead, which know the leader, and which lag.
     pub(super) fn watch(&mut self) {
         for node in 0..self.nodes.len() {
-            self.hear(node);
+            self.learn_leader(node);
         }
         if self.log.leader.is_some_and(|leader| self.can_serve(leader)) {
             self.log.silent_since = None;
@@ -159,13 +161,13 @@ impl World {
     }
 
     /// After a delay, a node learns who the leader is, and a deposed leader learns that it was deposed.
-    fn hear(&mut self, node: usize) {
+    fn learn_leader(&mut self, node: usize) {
         if !self.nodes[node].up || self.nodes[node].paused > 0 {
             return;
         }
         let leader = self.log.leader.filter(|_| self.log.began);
         let reached = leader.filter(|leader| {
-            self.nodes[*leader].up && self.network.is_open(Spot::Node(*leader), Spot::Node(node))
+            self.nodes[*leader].up && self.network.is_open(Endpoint::Node(*leader), Endpoint::Node(node))
         });
         if let Some(reached) = reached {
             self.nodes[node].view = Some(reached);
@@ -175,13 +177,13 @@ impl World {
         }
         let believes = self.nodes[node].leads();
         let deposed = believes.is_some_and(|term| self.log.leader != Some(node) || term != self.log.term);
-        let told = (0..self.nodes.len()).any(|other| {
+        let is_reached = (0..self.nodes.len()).any(|other| {
             other != node
                 && self.nodes[other].up
                 && self.nodes[other].paused == 0
-                && self.network.is_open(Spot::Node(other), Spot::Node(node))
+                && self.network.is_open(Endpoint::Node(other), Endpoint::Node(node))
         });
-        if deposed && told && self.log.random.chance(400) {
+        if deposed && is_reached && self.log.random.chance(400) {
             self.end_lead(node);
         }
     }
@@ -205,7 +207,7 @@ impl World {
         }
         self.begin_lead(node, term);
         let after = self.delay() + self.commit_time();
-        self.at(self.now + after, What::Commit(term));
+        self.at(self.now + after, SimEvent::Commit(term));
     }
 
     /// A needless election; half of them are planned, so that no entry in flight is lost.
@@ -232,7 +234,7 @@ impl World {
         if !self.log.commit_due {
             self.log.commit_due = true;
             let (term, after) = (self.log.term, self.commit_time());
-            self.at(self.now + after, What::Commit(term));
+            self.at(self.now + after, SimEvent::Commit(term));
         }
     }
 
@@ -242,11 +244,11 @@ impl World {
         self.delay() + if slow { self.log.random.below(SYNC_MAX) } else { 0 }
     }
 
-    /// Followers have what the leader sent, if it can still be the leader.
+    /// Commits the entries in flight, if the leader of `term` still leads and has a quorum.
     pub(super) fn commit(&mut self, term: u64) {
         let Some(leader) = self.log.leader.filter(|_| term == self.log.term) else { return };
         if !self.can_serve(leader) {
-            return self.at(self.now + COMMIT_RETRY, What::Commit(term));
+            return self.at(self.now + COMMIT_RETRY, SimEvent::Commit(term));
         }
         self.log.commit_due = false;
         let mut committed = Vec::new();
@@ -272,12 +274,12 @@ impl World {
             return;
         }
         let lost = self.wrong.lost_answer > 0 && self.network.chance(300);
-        let reaches = self.network.is_open(Spot::Node(leader), Spot::Node(from.node));
+        let reaches = self.network.is_open(Endpoint::Node(leader), Endpoint::Node(from.node));
         if from.node == leader {
-            self.at_node(leader, 0, What::Committed { call: from.call, index });
+            self.at_node(leader, 0, SimEvent::Committed { call: from.call, index });
         } else if reaches && !lost && !self.is_dropped() {
             let after = self.delay();
-            self.at_node(from.node, after, What::Committed { call: from.call, index });
+            self.at_node(from.node, after, SimEvent::Committed { call: from.call, index });
         }
     }
 
@@ -289,7 +291,7 @@ impl World {
         let (mutant, replica) = (self.plan.mutant, Replica { number: 0, wall: Millis(self.wall(0)) });
         let at = LogPosition { index, term };
         let outcome = apply(mutant, replica, &mut self.log.mirror, &mut changes, at, &entry);
-        self.tell_entry(index, &entry, &outcome);
+        self.log_entry(index, &entry, &outcome);
         let digest = i12_same_everywhere::expected(index, &mut self.log.mirror);
         for word in digest.iter().flat_map(|digest| digest.as_chunks().0) {
             self.story.mix(u64::from_le_bytes(*word));
@@ -317,7 +319,7 @@ impl World {
         committed.chain(self.log.tail.iter().map(|pending| pending.entry.as_ref()))
     }
 
-    /// Sends everybody what they lack.
+    /// Sends each reachable follower the committed entries that it lacks.
     fn catch_up(&mut self) {
         let Some(leader) = self.log.leader else { return };
         let committed = self.log.committed();
@@ -326,16 +328,16 @@ impl World {
             if node != leader
                 && lags
                 && self.nodes[node].up
-                && self.network.is_joined(Spot::Node(leader), Spot::Node(node))
+                && self.network.is_connected(Endpoint::Node(leader), Endpoint::Node(node))
             {
                 let after = self.delay();
                 self.nodes[node].offered = committed;
-                self.at_node(node, after, What::Apply(committed));
+                self.at_node(node, after, SimEvent::Apply(committed));
             }
         }
     }
 
-    /// Applies at one node; I12 is checked at every index.
+    /// Applies entries at one node, and checks that its state matches the expected digests (rule I12).
     pub(super) fn apply_upto(&mut self, node: usize, upto: u64) {
         let (from, upto) = (self.nodes[node].applied, upto.min(self.log.committed()));
         if upto <= from {
@@ -365,11 +367,12 @@ impl World {
         self.on_applied(node, upto, &changes, jumped);
     }
 
-    /// A node asks its followers whether it leads (P5): they answer as of the moment at which they are reached.
+    /// Starts a leadership check, which must precede every lease grant (rule P5). The followers answer
+    /// according to who leads when the question reaches them.
     pub(super) fn ask_round(&mut self, node: usize, term: u64, ask: Ask) {
         let life = self.nodes[node].life;
         let after = self.delay();
-        self.at(self.now + after, What::Round { node, life, term, ask });
+        self.at(self.now + after, SimEvent::Round { node, life, term, ask });
     }
 
     pub(super) fn round(&mut self, node: usize, life: u32, term: u64, ask: Ask) {
@@ -380,6 +383,6 @@ impl World {
         let asks = ask == Ask::Begin || !self.is(Mutant::LeaseWithoutQuorum);
         let holds = !asks || (leads && self.has_quorum(node));
         let after = if holds { self.delay() } else { ROUND_TIMEOUT };
-        self.at_node(node, after, What::Rounded { term, ask, holds });
+        self.at_node(node, after, SimEvent::RoundDone { term, ask, holds });
     }
 }

@@ -1,13 +1,13 @@
-//! One host with thousands of runners, to test a lost connection, a restart and a reboot at that scale. Runs only on request, since it
-//! costs as much as a hundred ordinary worlds.
+//! Gives one host thousands of runners, to test a lost connection, a restart and a reboot at that scale. This
+//! fault runs only on request, since it costs as much as a hundred ordinary simulations.
 
 use stratavore_model::command::{CreateProject, LAUNCH_COUNT_MAX, Launch};
 use stratavore_model::{Command, OnDisconnect, RunnerId, RunnerSpec};
 
 use super::clock::SECOND;
-use super::world::{What, World};
+use super::world::{SimEvent, World};
 
-/// As many as `--slots` is set to in practice.
+/// The largest value that a host's `--slots` has in practice.
 const RUNNERS: u32 = 5_000;
 
 const PROJECT: &str = "crowd";
@@ -16,8 +16,8 @@ const PROJECT: &str = "crowd";
 const BUSY_PER_SLOT: u64 = 50;
 
 impl World {
-    /// The host offers this many slots, and gets its own project.
-    pub(super) fn gather(&mut self, machine: usize) {
+    /// Restarts the host's agent with `RUNNERS` slots, and creates a project for those runners.
+    pub(super) fn prepare_crowd(&mut self, machine: usize) {
         self.machines[machine].plan.slots = RUNNERS;
         self.crash_agent(machine, SECOND);
         let Ok(name) = PROJECT.parse() else { return };
@@ -30,17 +30,17 @@ impl World {
             max_memory_bytes: 0,
             time_zone: String::new(),
         };
-        self.insist(Command::CreateProject(create));
-        self.at(self.now + 3 * SECOND, What::Crowd(machine));
+        self.ask_until_done(Command::CreateProject(create));
+        self.at(self.now + 3 * SECOND, SimEvent::Crowd(machine));
     }
 
     /// The runners are launched as soon as the project exists.
-    pub(super) fn crowd_comes(&mut self, machine: usize) {
+    pub(super) fn launch_crowd(&mut self, machine: usize) {
         let state = &self.log.mirror;
         let Ok(project) = PROJECT.parse() else { return };
         let ready = state.host(self.machines[machine].host).is_some_and(|host| host.slots >= RUNNERS);
         if state.project(&project).is_none() || !ready {
-            return self.at(self.now + SECOND, What::Crowd(machine));
+            return self.at(self.now + SECOND, SimEvent::Crowd(machine));
         }
         let host = self.machines[machine].host.to_string();
         for batch in 0..RUNNERS as usize / LAUNCH_COUNT_MAX {
@@ -48,7 +48,7 @@ impl World {
             let spec = RunnerSpec { on_disconnect, host: host.clone(), ..RunnerSpec::default() };
             let ids = vec![RunnerId::from_random([0; RunnerId::LENGTH]); LAUNCH_COUNT_MAX];
             let launch = Launch { project: project.clone(), ids, name: None, spec, no_queue: false };
-            self.insist(Command::Launch(launch));
+            self.ask_until_done(Command::Launch(launch));
         }
     }
 

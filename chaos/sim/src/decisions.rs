@@ -11,14 +11,14 @@ use lab::Lab;
 #[path = "../../../model/tests/lab/mod.rs"]
 pub(crate) mod lab;
 
-/// The farm size that the performance target refers to.
+/// The number of hosts that the performance target refers to.
 const HOSTS: usize = 5_000;
 /// Slots of each host: twice what is placed below, so that planning never runs out of room.
 const SLOTS: u32 = 20;
 /// Runners that are placed, over several projects that share fairly.
 const RUNNERS: usize = 50_000;
 const PROJECTS: usize = 10;
-/// Runners of one launch, at most what one entry carries.
+/// Runners per launch: the most that one log entry carries.
 const PER_LAUNCH: usize = 1_000;
 /// Single placements, for the percentile.
 const SINGLES: usize = 500;

@@ -1,5 +1,8 @@
-//! How an agent connects to a node, and to a second one while it keeps the first (P17). Dial order and timing do not affect safety, so
-//! they are simulated here instead of using the agent's socket code.
+//! Simulates how an agent connects to a node, and to a second node while it keeps the first connection (rule
+//! P17 in docs/protocol.md). The agent sends a hello and the node answers with a welcome; until the agent
+//! switches to a new connection (a link), that link is on trial. Dial order and timing do not affect safety,
+//! so they are simulated here instead of using the agent's socket code. The incarnation is a number that each
+//! restore of the cluster raises.
 
 use stratavore_agent::sans_io::proves_quorum;
 use stratavore_agent::supervisor::{FailoverCause, LinkEvent};
@@ -8,28 +11,29 @@ use stratavore_proto::v1;
 use stratavore_proto::v1::{agent_message, node_message};
 
 use super::clock::{MS, Ns, SECOND};
-use super::link::Word;
-use super::network::Spot;
-use super::world::{What, World};
+use super::link::LinkMessage;
+use super::network::Endpoint;
+use super::world::{SimEvent, World};
 
-/// As the agent: a silent port, and a node that does not answer a hello.
+/// The agent's timeouts for a port that does not respond, and for a node that does not answer its hello.
 const HANDSHAKE_TIMEOUT: Ns = 3 * SECOND;
 const WELCOME_TIMEOUT: Ns = 10 * SECOND;
 
-/// As the agent: the longest pause between two rounds.
+/// The agent's longest pause between two passes over all nodes.
 const WAIT_MAX_MS: u64 = 8_000;
 
 /// Code of a refusal by a later incarnation than the one that the host follows.
 const LATER: &str = "later_incarnation";
 
-/// On the way to a node.
+/// A connection attempt in progress.
 #[derive(Debug)]
 pub(super) struct Search {
-    /// None: there is no current link.
+    /// Why the agent wants to replace its link; `None` if it has no link.
     kind: Option<FailoverCause>,
     try_number: u64,
     link: Option<usize>,
-    /// The node has welcomed this host; also the messages received after that, while waiting for its answer to a renewal.
+    /// The node's welcome, once it has arrived. `early` holds the messages that follow it while the agent
+    /// waits for the node to answer a lease renewal.
     welcome: Option<Box<v1::Welcome>>,
     early: Vec<node_message::Message>,
 }
@@ -53,10 +57,10 @@ impl World {
         agent.search = Some(Search { kind, try_number: tries, link: None, welcome: None, early: Vec::new() });
         let life = self.nodes[node].life;
         let answers = (self.nodes[node].up && self.nodes[node].paused == 0) || self.is_rival(node);
-        let reached = answers && self.network.is_joined(Spot::Node(node), Spot::Machine(machine));
+        let reached = answers && self.network.is_connected(Endpoint::Node(node), Endpoint::Machine(machine));
         let after = if reached { 3 * self.delay() } else { HANDSHAKE_TIMEOUT };
         let life = reached.then_some(life);
-        self.at_agent(machine, after, What::Dialled { node, life, try_number: tries });
+        self.at_agent(machine, after, SimEvent::Dialled { node, life, try_number: tries });
     }
 
     pub(super) fn redial(&mut self, machine: usize) {
@@ -91,18 +95,18 @@ impl World {
         if let Some(search) = self.machines[machine].agent.as_mut().and_then(|agent| agent.search.as_mut()) {
             search.link = Some(link);
         }
-        self.at_agent(machine, WELCOME_TIMEOUT, What::TrialTimeout(link));
+        self.at_agent(machine, WELCOME_TIMEOUT, SimEvent::TrialTimeout(link));
         self.next_connection(machine);
     }
 
-    /// The number of the connection is durable: the hello goes out.
+    /// Sends the hello, now that the connection's number has been written to disk.
     pub(super) fn greet(&mut self, machine: usize, connection: u64) {
         let follows = self.follows(machine);
         let Some(agent) = &mut self.machines[machine].agent else { return };
         let link = agent.search.as_ref().filter(|search| search.welcome.is_none()).and_then(|s| s.link);
         let Some(link) = link else { return };
         let hello = v1::Hello { follows, ..agent.core.hello(connection) };
-        self.tell_node(link, agent_message::Message::Hello(hello));
+        self.send_to_node(link, agent_message::Message::Hello(hello));
     }
 
     pub(super) fn trial_timeout(&mut self, machine: usize, link: usize) {
@@ -135,11 +139,11 @@ impl World {
             if whole { (200_u64 << rounds.min(8)).min(WAIT_MAX_MS) } else { 1 }
         };
         let after = self.random.between(MS, wait * MS + 2 * MS);
-        self.at_agent(machine, after, What::Redial);
+        self.at_agent(machine, after, SimEvent::Redial);
     }
 
     /// The core wants another link; the current one stays until the new one answers.
-    pub(super) fn look_for_another(&mut self, machine: usize, kind: FailoverCause) {
+    pub(super) fn seek_other_node(&mut self, machine: usize, kind: FailoverCause) {
         let agent = self.machines[machine].agent.as_ref();
         if agent.is_some_and(|agent| agent.link.is_some() && agent.search.is_none()) {
             self.dial(machine, Some(kind));
@@ -157,20 +161,20 @@ impl World {
             }
             self.take_link(machine, LinkEvent::Down);
             let after = self.random.between(200 * MS, SECOND);
-            self.at_agent(machine, after, What::Redial);
+            self.at_agent(machine, after, SimEvent::Redial);
         }
     }
 
     /// A message arrived on a link.
-    pub(super) fn said(&mut self, machine: usize, link: usize, word: Word) {
-        match word {
-            Word::Close => {
+    pub(super) fn on_link_message(&mut self, machine: usize, link: usize, payload: LinkMessage) {
+        match payload {
+            LinkMessage::Close => {
                 if let Some(link) = self.links.get_mut(&link) {
                     link.at_agent = false;
                 }
                 self.link_gone(machine, link);
             }
-            Word::Down(message) if self.is_present(machine, link) => {
+            LinkMessage::Down(message) if self.is_present(machine, link) => {
                 if let (node_message::Message::Grant(grant), Some(agent)) =
                     (&message, &mut self.machines[machine].agent)
                 {
@@ -178,12 +182,14 @@ impl World {
                 }
                 self.take_message(machine, message);
             }
-            Word::Down(message) if self.is_trial(machine, link) => self.said_on_trial(machine, link, message),
-            Word::Down(_) | Word::Up(_) => {}
+            LinkMessage::Down(message) if self.is_trial(machine, link) => {
+                self.on_trial_message(machine, link, message)
+            }
+            LinkMessage::Down(_) | LinkMessage::Up(_) => {}
         }
     }
 
-    fn said_on_trial(&mut self, machine: usize, link: usize, message: node_message::Message) {
+    fn on_trial_message(&mut self, machine: usize, link: usize, message: node_message::Message) {
         let of_its_own = self.follows(machine) != 0;
         let now_ns = self.machines[machine].boottime_ns(self.now);
         let Some(agent) = &mut self.machines[machine].agent else { return };
@@ -207,14 +213,14 @@ impl World {
                 let proven = matches!(search.kind, None | Some(FailoverCause::NodeStopping));
                 let renewal = if proven { None } else { agent.core.renewal(now_ns) };
                 match renewal.filter(|renewal| renewal.host_epoch == host_epoch) {
-                    Some(renewal) => self.tell_node(link, agent_message::Message::Renewal(renewal)),
+                    Some(renewal) => self.send_to_node(link, agent_message::Message::Renewal(renewal)),
                     None => self.move_to(machine, link),
                 }
             }
             node_message::Message::Removed(_) => self.take_link(machine, LinkEvent::Revoked),
-            // P1: only the dialler wants to know.
+            // The host stays with its own incarnation (rule P1), so the core need not see this refusal.
             node_message::Message::Refused(refused) if refused.code == LATER => {}
-            // It concerns no link.
+            // The core handles a refusal whichever link it came on.
             node_message::Message::Refused(refused) => {
                 agent.used = agent.used.max(stratavore_agent::sans_io::highest_used_connection(&refused));
                 if of_its_own && proves_quorum(&refused.code) {

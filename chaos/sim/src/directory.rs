@@ -1,5 +1,7 @@
-//! Faults that make an agent's directory stale: restored from a backup, or copied with the whole machine. A runner that neither the
-//! cluster nor the directory knows of can be started twice, so both faults wait until nothing is in flight.
+//! Faults that make an agent's data directory stale: it is restored from a backup, or copied with the whole
+//! machine. A runner that neither the cluster nor the directory knows of can be started twice, so both faults
+//! happen only when no start is in flight. A shim is the small process that supervises one runner and
+//! outlives the agent.
 
 use stratavore_agent::epoch::RunnerKey;
 use stratavore_agent::supervisor::RunnerEvent;
@@ -10,13 +12,13 @@ use super::clock::{MS, Ns, SECOND};
 use super::machine::{Dir, Disk};
 use super::shim::Stage;
 use super::taken::named;
-use super::world::{What, World};
+use super::world::{SimEvent, World};
 
-/// Until a copy of a machine boots.
+/// How long it takes until the copy of a machine boots.
 const COPYING: Ns = SECOND;
 
 impl World {
-    /// A backup when the fault begins, and its restore when that ends.
+    /// Backs the directory up when the fault begins (`on`), and restores it when the fault ends.
     pub(super) fn set_directory_back(&mut self, machine: usize, drawn: u64, on: bool) {
         let subject = &mut self.machines[machine];
         if on {
@@ -24,7 +26,7 @@ impl World {
             return;
         }
         let Some(backup) = subject.backup.take() else { return };
-        if subject.retired || subject.cloned || self.has_news(machine) {
+        if subject.retired || subject.cloned || self.has_unreported_start(machine) {
             return;
         }
         self.agent_dies(machine);
@@ -41,11 +43,11 @@ impl World {
         let mut forgotten = std::mem::take(&mut disk.forgotten);
         forgotten.retain(|key| !backup.dirs.contains_key(key));
         *disk = Disk { full: disk.full, forgotten, ..backup };
-        self.at_machine(machine, 200 * MS, What::AgentStart);
+        self.at_machine(machine, 200 * MS, SimEvent::AgentStart);
     }
 
-    /// Whether something has been started there of which the cluster has not heard.
-    fn has_news(&self, machine: usize) -> bool {
+    /// Whether the machine has been given a runner that it has not yet reported to the cluster.
+    fn has_unreported_start(&self, machine: usize) -> bool {
         let subject = &self.machines[machine];
         subject.disk.dirs.keys().chain(subject.shims.keys()).filter_map(named).any(|(runner, epoch)| {
             let known = self.log.mirror.runner(runner).filter(|known| known.epoch == Some(epoch));
@@ -54,7 +56,7 @@ impl World {
     }
 
     /// As at agent startup: running shims that the directory does not know are recorded in it again.
-    pub(super) fn take_back(&mut self, machine: usize) {
+    pub(super) fn recover_shims(&mut self, machine: usize) {
         let boot = self.machines[machine].boot_id(machine);
         let subject = &mut self.machines[machine];
         for (key, shim) in subject.shims.iter().filter(|(_, shim)| shim.has_identity()) {
@@ -67,7 +69,8 @@ impl World {
         }
     }
 
-    /// The record of an epoch; if there is none, or only the start request, its end is proven now.
+    /// Gives the agent the recorded end of a runner's start. If no shim ever wrote to the directory, records
+    /// an end now.
     pub(super) fn recall(&mut self, machine: usize, key: &RunnerKey) {
         let boot = self.machines[machine].boot_id(machine);
         let dirs = &mut self.machines[machine].disk.dirs;
@@ -81,10 +84,11 @@ impl World {
             }
         };
         let event = Box::new(RunnerEvent::ExitReread(report));
-        self.at_agent(machine, MS, What::Told(key.clone(), event));
+        self.at_agent(machine, MS, SimEvent::FromShim(key.clone(), event));
     }
 
-    /// P8: a copy of the machine boots beside it, and is found and switched off for good when the fault ends.
+    /// Boots a copy of the machine beside the original (rule P8 in docs/protocol.md). The copy is switched
+    /// off for good when the fault ends.
     pub(super) fn copy_machine(&mut self, machine: usize, on: bool) {
         if !on {
             return self.scrap_copies(machine);
@@ -92,7 +96,10 @@ impl World {
         let subject = &self.machines[machine];
         let ordered = subject.disk.dirs.values().any(|dir| dir.identity.is_none() && dir.record.is_none());
         let state = &self.log.mirror;
-        let calm = !ordered && !self.has_news(machine) && state.is_at(VERSION_6) && state.hosts_present() > 1;
+        let calm = !ordered
+            && !self.has_unreported_start(machine)
+            && state.is_at(VERSION_6)
+            && state.hosts_present() > 1;
         if calm && subject.powered && !subject.retired && !subject.cloned {
             self.clone_machine(machine, COPYING);
             if let Some(copy) = self.machines.last_mut() {

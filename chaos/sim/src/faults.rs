@@ -1,8 +1,10 @@
-//! Fault injection: one table of fault kinds, with what each does when it begins and when it ends.
+//! Fault injection: one table of fault kinds, with what each does when it begins and when it ends. A hold is
+//! how long a restartable runner may live without contact with the cluster. To fence a silent host is to
+//! declare its restartable runners dead, so that they can start elsewhere.
 
-use super::clock::{Ns, SECOND, told};
-use super::network::Spot;
-use super::world::{What, World};
+use super::clock::{Ns, SECOND, format_time};
+use super::network::Endpoint;
+use super::world::{SimEvent, World};
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $variant:ident = $name:literal, $weight:literal;)*) => {
@@ -22,7 +24,7 @@ macro_rules! kinds {
                 match self { $(Self::$variant => $name,)* }
             }
 
-            /// How often it is drawn, against the others.
+            /// How likely the fault is to be chosen, in percent of the usual probability.
             pub(super) const fn weight_percent(self) -> u64 {
                 match self { $(Self::$variant => $weight,)* }
             }
@@ -41,7 +43,7 @@ kinds! {
     Partition = "partition", 130;
     /// The same, in one direction.
     OneWay = "one-way", 110;
-    /// The other nodes do not reach one node, and hosts do.
+    /// One node is cut off from the other nodes, but hosts still reach it.
     Split = "split", 110;
     /// One node and one host do not reach each other.
     LinkCut = "link-cut", 100;
@@ -61,14 +63,14 @@ kinds! {
     MonthsOff = "months-off", 50;
     /// The wall clock of a node or host is set.
     ClockStep = "clock-step", 100;
-    /// The wall clocks of all nodes and hosts are wrong, each by its own.
+    /// The wall clocks of all nodes and hosts are wrong, each by a different amount.
     AllClocks = "all-clocks", 50;
     /// The rate of a node's clock changes within what is allowed.
     ClockRate = "clock-rate", 70;
     /// A host sleeps; CLOCK_BOOTTIME goes on.
     Suspend = "suspend", 100;
     DiskFull = "disk-full", 80;
-    /// Nodes take long to sync their logs: entries are committed late, and who leads is still known at once.
+    /// Nodes sync their logs slowly: entries are committed late, while leadership checks stay fast.
     SlowLog = "slow-log", 100;
     /// Preparing a workspace takes seconds.
     SlowStart = "slow-start", 90;
@@ -78,7 +80,7 @@ kinds! {
     LostAnswer = "lost-answer", 100;
     /// Processes that no signal ends (uninterruptible sleep).
     Stuck = "stuck", 40;
-    /// A copy of a host's disk comes up as a second machine. Only when asked for: FINDINGS.md, 3, says why.
+    /// A copy of a host's disk boots as a second machine. Only on request: see finding 3 in FINDINGS.md.
     Clone = "clone", 0;
     /// The cluster is restored from a backup.
     Restore = "restore", 25;
@@ -92,7 +94,7 @@ kinds! {
     OldDirectory = "old-directory", 60;
     /// A copy of a host boots beside it for a while.
     Copy = "copy", 40;
-    /// A backup is tried out while the other nodes serve.
+    /// A second cluster, restored from a backup, answers at one node's address while the other nodes serve.
     SecondCluster = "second-cluster", 50;
     /// A host gets thousands of runners. Only when asked for.
     Crowd = "crowd", 0;
@@ -131,9 +133,9 @@ pub(super) struct Fault {
     pub(super) other: u64,
 }
 
-/// The active faults, as counts, since faults overlap.
+/// How many faults of each kind are active; faults of one kind can overlap.
 #[derive(Debug, Default)]
-pub(super) struct Wrong {
+pub(super) struct ActiveFaults {
     pub(super) drop: u32,
     pub(super) delay: u32,
     pub(super) duplicate: u32,
@@ -149,10 +151,10 @@ impl World {
     pub(super) fn begin_fault(&mut self, at: usize) {
         let fault = self.aim(self.plan.faults[at]);
         self.plan.faults[at] = fault;
-        self.note(|| format!("fault: {} for {}", fault.kind.name(), told(fault.lasts).trim_start()));
-        *self.watched.faults.entry(fault.kind.name()).or_insert(0) += 1;
+        self.note(|| format!("fault: {} for {}", fault.kind.name(), format_time(fault.lasts).trim_start()));
+        *self.checks.faults.entry(fault.kind.name()).or_insert(0) += 1;
         self.turn(&fault, true);
-        self.at(self.now + fault.lasts, What::EndFault(at));
+        self.at(self.now + fault.lasts, SimEvent::EndFault(at));
     }
 
     pub(super) fn end_fault(&mut self, at: usize) {
@@ -171,23 +173,23 @@ impl World {
             FaultKind::SlowLog => count(&mut self.wrong.slow_log, on),
             FaultKind::SlowStart => count(&mut self.wrong.slow_start, on),
             FaultKind::Stuck => count(&mut self.wrong.stuck, on),
-            FaultKind::Partition => self.cut_off(self.spot_of(fault), [true, true], on),
+            FaultKind::Partition => self.cut_off(self.endpoint_of(fault), [true, true], on),
             FaultKind::OneWay => {
                 let out = fault.other.is_multiple_of(2);
-                self.cut_off(self.spot_of(fault), [out, !out], on);
+                self.cut_off(self.endpoint_of(fault), [out, !out], on);
             }
             FaultKind::Split | FaultKind::SplitLeader => {
                 for other in (0..self.nodes.len()).filter(|other| *other != node) {
-                    self.network.cut(Spot::Node(node), Spot::Node(other), on);
+                    self.network.cut(Endpoint::Node(node), Endpoint::Node(other), on);
                     for machine in (0..self.plan.hosts.len()).filter(|_| fault.kind == FaultKind::SplitLeader)
                     {
-                        self.network.cut(Spot::Machine(machine), Spot::Node(other), on);
+                        self.network.cut(Endpoint::Machine(machine), Endpoint::Node(other), on);
                     }
                 }
             }
             FaultKind::LinkCut => {
                 let machine = self.machine_of(fault.other);
-                self.network.cut(Spot::Node(node), Spot::Machine(machine), on);
+                self.network.cut(Endpoint::Node(node), Endpoint::Machine(machine), on);
             }
             FaultKind::PauseNode => self.pause_node(node, on),
             FaultKind::PauseAgent => self.pause_agent(machine, on),
@@ -219,24 +221,24 @@ impl World {
             FaultKind::Shutdown if on => self.shut_down(machine, fault.lasts),
             FaultKind::OldDirectory => self.set_directory_back(machine, fault.other, on),
             FaultKind::Copy => self.copy_machine(machine, on),
-            FaultKind::SecondCluster if on => self.found_rival(node, fault.other, fault.lasts),
-            FaultKind::Crowd if on => self.gather(machine),
+            FaultKind::SecondCluster if on => self.start_rival(node, fault.other, fault.lasts),
+            FaultKind::Crowd if on => self.prepare_crowd(machine),
             _ => {}
         }
     }
 
-    /// A node or a machine.
-    fn spot_of(&self, fault: &Fault) -> Spot {
+    /// Chooses the fault's target, which is a node or a machine.
+    fn endpoint_of(&self, fault: &Fault) -> Endpoint {
         if fault.other % 4 < 2 {
-            Spot::Node(self.node_of(fault.whom))
+            Endpoint::Node(self.node_of(fault.whom))
         } else {
-            Spot::Machine(self.machine_of(fault.whom))
+            Endpoint::Machine(self.machine_of(fault.whom))
         }
     }
 
-    /// Cuts off what goes out of `spot` and what comes in.
-    fn cut_off(&mut self, spot: Spot, [out, into]: [bool; 2], on: bool) {
-        for other in self.spots() {
+    /// Blocks or unblocks the outgoing and incoming messages of `spot`, as `out` and `into` select.
+    fn cut_off(&mut self, spot: Endpoint, [out, into]: [bool; 2], on: bool) {
+        for other in self.endpoints() {
             if other != spot {
                 if out {
                     self.network.block(spot, other, on);

@@ -1,4 +1,5 @@
-//! Simulates the leader's trimming of old data (P25, P26), with the same decisions as the node's own loop.
+//! Simulates how the leader deletes (trims) old request ids, ended runners and events (rules P25, P26 in
+//! docs/protocol.md), with the same decisions as the node's own loop.
 
 use std::time::Duration;
 
@@ -10,24 +11,25 @@ use super::clock::Ns;
 use super::node::{Done, Failure};
 use super::world::World;
 
-/// Events that are kept: more than one world has.
+/// The limit on stored events, higher than any simulation reaches.
 const EVENTS: EventRetention = EventRetention { age_ms: 0, count: 200_000, bytes: 0 };
 
-/// The trims of a term.
+/// A leader's trimming state, which lasts for one term.
 #[derive(Debug, Default)]
 pub(super) struct Trims {
     core: Trimming,
-    look_at: Ns,
+    check_at: Ns,
     under_way: bool,
 }
 
 impl World {
-    /// A leader looks at the bounds.
-    pub(super) fn look_at_bounds(&mut self, node: usize) {
-        let (now, look) = (self.now, Ns::try_from(Trimming::CHECK_INTERVAL.as_nanos()).unwrap_or(Ns::MAX));
+    /// Checks periodically whether a table is over its limit, and trims if so.
+    pub(super) fn check_table_limits(&mut self, node: usize) {
+        let (now, interval) =
+            (self.now, Ns::try_from(Trimming::CHECK_INTERVAL.as_nanos()).unwrap_or(Ns::MAX));
         let Some(lead) = &mut self.nodes[node].lead else { return };
-        if now >= lead.trims.look_at {
-            lead.trims.look_at = now + look;
+        if now >= lead.trims.check_at {
+            lead.trims.check_at = now + interval;
             self.trim(node);
         }
     }
@@ -35,7 +37,7 @@ impl World {
     fn trim(&mut self, node: usize) {
         let subject = &mut self.nodes[node];
         let Some(lead) = subject.lead.as_mut().filter(|lead| !lead.trims.under_way) else { return };
-        // Months that passed in one moment count as well.
+        // The months that the simulation has skipped count as elapsed time too.
         let skipped = Duration::from_millis(self.skipped_ms);
         let now = lead.moment(subject.clock.at(self.now)) + skipped;
         if !lead.trims.core.is_due(now, subject.applied, &subject.state) {

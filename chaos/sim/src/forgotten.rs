@@ -1,5 +1,6 @@
-//! P30: hosts that joined after the backup that the cluster was restored from. No node admits them; they keep dialling and running, the
-//! cluster waits for them, and eventually an operator lets them join again.
+//! Simulates forgotten hosts: those that joined after the backup that the cluster was restored from (rule P30
+//! in docs/protocol.md). No node admits them. They keep dialling and keep their runners, the cluster waits
+//! for them before it restarts runners, and eventually an operator lets them join again.
 
 use stratavore_model::command::{Joiner, NoteForgotten, RedeemToken};
 use stratavore_model::query::{Admission, admission};
@@ -11,28 +12,28 @@ use stratavore_node::sans_io::FORGOTTEN_HOSTS_WAIT;
 use super::clients::Question;
 use super::clock::{MS, Ns, SECOND};
 use super::node::{Done, Failure, node_id};
-use super::world::{What, World};
+use super::world::{SimEvent, World};
 
-/// As the node: between two attempts to tell the cluster.
+/// How long a node waits before it proposes again to record a forgotten host.
 const RETRY: Ns = 500 * MS;
 
 /// Between two attempts to join again.
 const JOINS: Ns = 2 * SECOND;
 
-/// An agent here dials one node after the other, so it needs longer than a real one until each has heard of it.
+/// Extra time for a simulated agent to reach every node: unlike a real one, it dials them one at a time.
 const SLOWER: Ns = 5 * SECOND;
 
-/// Their name on the summary page of all seeds.
+/// The name under which the summary counts forgotten hosts.
 pub(super) const FORGOTTEN: &str = "host.forgotten";
 
 impl World {
-    /// What the registry of `state` says to a machine's key.
+    /// Whether a node with this state admits the machine's key.
     pub(super) fn admission(&self, state: &State, machine: usize) -> Admission {
         let subject = &self.machines[machine];
         admission(state, &subject.disk.spki, &Actor::Host(subject.host))
     }
 
-    /// A node has refused a host of which it has never heard.
+    /// Proposes to record a host that this node has just refused as unknown, if it is a forgotten one.
     pub(super) fn refused(&mut self, node: usize, host: HostId, spki: SpkiHash) {
         if !self.nodes[node].state.has_forgotten(host, &spki) {
             return;
@@ -48,14 +49,14 @@ impl World {
         node: usize,
         host: HostId,
         spki: SpkiHash,
-        told: Result<(), Failure>,
+        result: Result<(), Failure>,
     ) {
-        if told.is_err() {
-            self.at_node(node, RETRY, What::Refused(host, spki));
+        if result.is_err() {
+            self.at_node(node, RETRY, SimEvent::Refused(host, spki));
         }
     }
 
-    /// An operator gives the machine new tokens until it has joined.
+    /// Rejoins a machine that the cluster does not know, with new tokens, until it succeeds.
     pub(super) fn bring_back(&mut self, machine: usize) {
         let subject = &self.machines[machine];
         let out = self.admission(&self.log.mirror, machine) == Admission::Unknown;
@@ -73,15 +74,15 @@ impl World {
             let token = self.fresh_token(Role::Host);
             self.ask(Command::CreateToken(token));
         }
-        self.at(self.now + JOINS, What::BringBack(machine));
+        self.at(self.now + JOINS, SimEvent::BringBack(machine));
     }
 
-    /// The same for every machine that the cluster does not know.
+    /// Rejoins every machine that the cluster does not know.
     pub(super) fn bring_all_back(&mut self) {
         (0..self.machines.len()).for_each(|machine| self.bring_back(machine));
     }
 
-    /// Whether a machine joins that has its id already.
+    /// Whether this id and key belong to an existing machine.
     pub(super) fn joins_again(&self, host: HostId, spki: &SpkiHash) -> bool {
         self.machines.iter().any(|machine| machine.host == host && machine.disk.spki == *spki)
     }
@@ -97,12 +98,13 @@ impl World {
         }
     }
 
-    /// A runner is placed: it may run twice if it already runs on a machine that the cluster could not know of.
-    pub(super) fn forgive_unheard(&mut self, runner: RunnerId) {
+    /// Called when a runner is placed. Exempts its earlier starts from the check against running twice, if
+    /// they run on a machine that the cluster could not know of.
+    pub(super) fn exempt_unreachable(&mut self, runner: RunnerId) {
         for (machine, key) in self.running_epochs(runner) {
             let epoch = Epoch { incarnation: key.epoch().incarnation, index: key.epoch().index };
             if self.is_unheard(machine) {
-                self.watched.given_up.insert((runner, epoch));
+                self.checks.given_up.insert((runner, epoch));
             }
         }
     }

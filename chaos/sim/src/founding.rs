@@ -1,5 +1,5 @@
-//! Sets up a world: a cluster with its nodes and hosts, joined as in production. Also upgrades nodes and restores the cluster from a
-//! backup.
+//! Sets up a simulation: a cluster with its nodes and hosts, joined as in production. Also upgrades nodes and
+//! restores the cluster from a backup. The incarnation is a number that each restore of the cluster raises.
 
 use std::rc::Rc;
 
@@ -16,12 +16,12 @@ use super::machine::Disk;
 use super::mutant::{Mutant, Replica, apply};
 use super::node::{Done, node_id};
 use super::plan::HostPlan;
-use super::world::{What, World};
+use super::world::{SimEvent, World};
 
 /// Projects, and how many runners each may have.
 pub(super) const PROJECTS: [(&str, u32); 2] = [("web", 6), ("api", 3)];
 
-/// A backup is at least this old, in entries, and not older than the other.
+/// The minimum and maximum age of a backup, in log entries.
 const BACKUP_AGE: (u64, u64) = (3, 60);
 
 pub(super) fn addresses(node: usize) -> NodeAddresses {
@@ -34,7 +34,7 @@ pub(super) fn admin() -> Actor {
 }
 
 impl World {
-    /// A key that nobody had before.
+    /// The hash of a new public key.
     pub(super) fn fresh_spki(&mut self) -> SpkiHash {
         let mut spki = [0; 32];
         for part in spki.chunks_mut(8) {
@@ -104,13 +104,13 @@ impl World {
             let spki = self.join_at_once(Role::Host, joiner);
             self.add_machine(id, name, plan, Disk { spki, ..Disk::default() });
         }
-        self.found_members();
+        self.reset_members();
         let upto = self.log.committed();
         for node in 0..self.nodes.len() {
             self.apply_upto(node, upto);
-            self.at_node(node, 300 * MS, What::NodePulse);
+            self.at_node(node, 300 * MS, SimEvent::NodePulse);
         }
-        self.watched.founded_at = upto;
+        self.checks.founded_at = upto;
     }
 
     fn join_at_once(&mut self, role: Role, joiner: Joiner) -> SpkiHash {
@@ -134,7 +134,7 @@ impl World {
         }
     }
 
-    /// A node that has started says which version it can apply.
+    /// A node that has started announces the newest cluster version that it supports.
     pub(super) fn announce(&mut self, node: usize) {
         let max_version = self.nodes[node].max_version;
         let known = self.nodes[node].state.node(node_id(node)).map(|node| node.max_version);
@@ -147,11 +147,11 @@ impl World {
         }
     }
 
-    /// What a backup of some age holds, and up to which index.
+    /// Returns the log index and the state of a backup of random age.
     pub(super) fn backup(&self, drawn: u64) -> (u64, State) {
         let committed = self.log.committed();
         let age = BACKUP_AGE.0 + drawn % (BACKUP_AGE.1 - BACKUP_AGE.0);
-        let index = committed.saturating_sub(age).max(self.watched.founded_at);
+        let index = committed.saturating_sub(age).max(self.checks.founded_at);
         let mut state = State::new();
         let mut changes = Changes::new();
         let replica = Replica { number: 0, wall: Millis(self.wall(0)) };
@@ -164,7 +164,8 @@ impl World {
         (index, state)
     }
 
-    /// Every node begins again from one backup, under the next incarnation (P1, P30).
+    /// Restarts every node from the same backup, under the next incarnation (rules P1, P30 in
+    /// docs/protocol.md).
     pub(super) fn restore_backup(&mut self, drawn: u64) {
         let (index, state) = self.backup(drawn);
         self.rival = None;
@@ -177,16 +178,16 @@ impl World {
             self.nodes[node].retired = !known;
         }
         self.log.cut(index, state);
-        self.found_members();
-        self.watched.forget();
+        self.reset_members();
+        self.checks.forget();
         self.clients.forget();
         if self.is(Mutant::EpochWithoutIncarnation) {
             return;
         }
         let nonce = std::array::from_fn(|_| self.random.next().to_le_bytes()[0]);
         let n = self.log.mirror.incarnation() + 1;
-        let n = n.max(self.watched.incarnation + 1);
-        self.watched.incarnation = n;
+        let n = n.max(self.checks.incarnation + 1);
+        self.checks.incarnation = n;
         let raise = RaiseIncarnation { n, nonce, reason: "restore".into() };
         let (term, at) = (self.log.term, Millis(self.wall(0)));
         let command = Command::RaiseIncarnation(raise);
@@ -194,7 +195,7 @@ impl World {
         self.commit_one(term, Rc::new(entry));
     }
 
-    /// A machine of a host that joined later.
+    /// Creates the machine for a host that has joined during the simulation.
     pub(super) fn machine_joined(&mut self, host: HostId, redeem: &RedeemToken) {
         if self.machines.iter().any(|machine| machine.host == host) {
             return;

@@ -1,48 +1,51 @@
-//! A node as the gateway of its agents: hellos, reports and renewals up, desired state and answers down (P6, P14, P16).
+//! Simulates a node as the gateway of its agents, that is, the node that they are connected to. It receives
+//! their hellos, runner reports and lease renewals, and sends them answers and the set of runners that they
+//! should run (rules P6, P14, P16 in docs/protocol.md). An agent renews its host's lease regularly, and the
+//! leader answers with a grant. A mutant is a bug that the simulation injects on purpose.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use stratavore_model::{Actor, Command, Entry, Epoch, HostId, HostState, Reply, RunnerId};
 use stratavore_node::sans_io::{
-    ChangedRunners, NewConnection, Periods, RenewalReply as Said, SentState, acknowledgement, check_cluster,
+    ChangedRunners, NewConnection, Periods, RenewalReply, SentState, acknowledgement, check_cluster,
     hello_entry, known_starts, outcome, report_entry,
 };
 use stratavore_proto::v1::{self, agent_message, node_message};
 
 use super::clock::{MS, Ns, SECOND};
 use super::leader::ReplyTo;
-use super::link::{Word, go_away};
+use super::link::{LinkMessage, go_away};
 use super::mutant::Mutant;
-use super::network::Spot;
+use super::network::Endpoint;
 use super::node::{AgentLink, Done, Failure, Reports, node_id};
-use super::world::{What, World};
+use super::world::{SimEvent, World};
 
-/// As raft: state that was not confirmed for longer is not pushed (P17).
+/// A node sends no state to agents unless the leader confirmed it within this time (rule P17).
 const FRESH: Ns = 2 * SECOND;
 
-/// P17: without contact for so long a node sends its agents away.
+/// After this long without contact with a leader, a node tells its agents to connect elsewhere (rule P17).
 const CONTACT: Ns = 6 * SECOND;
 
-/// How often a node confirms its state, and looks at what time has brought.
+/// How often a node confirms its state with the leader and does its periodic work.
 const PULSE: Ns = 250 * MS;
 
-/// As the node: how long reports are proposed again, and the pause between.
+/// How long a node keeps proposing reports again, and the pause between attempts.
 const REPORT_TIMEOUT: Ns = 10 * SECOND;
 const REPORT_RETRY: Ns = 50 * MS;
 
-/// Renewals whose answer may still come.
+/// The limit on renewals that were relayed to the leader and await its answer.
 const TICKETS_MAX: usize = 64;
 
-/// Used only by a mutant gateway: the same ratio to a simulated host's runners as 4,096 was to 5,000.
+/// A mutant gateway refuses a hello that lists more runners than this.
 const LONG_LIST: usize = 3;
 
 const PERIODS: Periods = Periods { resync: Duration::from_secs(10), load_report: Duration::from_secs(600) };
 
 impl World {
     /// What an agent sent has arrived.
-    pub(super) fn hear_agent(&mut self, node: usize, link: usize, word: Word) {
-        let Some(Word::Up(message)) = self.arrives(link, word, true) else { return };
+    pub(super) fn receive_from_agent(&mut self, node: usize, link: usize, payload: LinkMessage) {
+        let Some(LinkMessage::Up(message)) = self.arrives(link, payload, true) else { return };
         let Some(machine) = self.links.get(&link).filter(|l| l.at_node).map(|l| l.machine) else { return };
         let host = self.machines[machine].host;
         match message {
@@ -127,7 +130,7 @@ impl World {
                 };
                 let messages = subject.sent_state.welcome(&subject.state, subject.applied, arrival, PERIODS);
                 for message in messages {
-                    self.tell_agent(link, Word::Down(message));
+                    self.send_to_agent(link, LinkMessage::Down(message));
                 }
                 // It may have been removed since its hello was committed.
                 self.cut_removed(node);
@@ -142,7 +145,7 @@ impl World {
         if let Some(grant) = self.nodes[node].grants.get(&host) {
             let renewal = Some(renewal.clone());
             let grant = node_message::Message::Grant(v1::Grant { renewal, ..grant.clone() });
-            self.tell_agent(link, Word::Down(grant));
+            self.send_to_agent(link, LinkMessage::Down(grant));
         }
         let Some(leader) = self.nodes[node].view else { return };
         let subject = &mut self.nodes[node];
@@ -152,13 +155,13 @@ impl World {
         while subject.tickets.len() > TICKETS_MAX {
             subject.tickets.pop_first();
         }
-        if !self.network.is_open(Spot::Node(node), Spot::Node(leader)) || self.is_dropped() {
+        if !self.network.is_open(Endpoint::Node(node), Endpoint::Node(leader)) || self.is_dropped() {
             return;
         }
         for _ in 0..=u32::from(self.is_doubled()) {
             let after = self.relay_delay();
             let renewal = Box::new(renewal.clone());
-            self.at_node(leader, after, What::Relayed { from: node, life, ticket, host, renewal });
+            self.at_node(leader, after, SimEvent::Relayed { from: node, life, ticket, host, renewal });
         }
     }
 
@@ -172,16 +175,16 @@ impl World {
         self.renewal_here(node, host, renewal, ReplyTo::Peer { node: from, life, ticket });
     }
 
-    pub(super) fn relayed_answer(&mut self, node: usize, ticket: u64, word: Said) {
+    pub(super) fn relayed_answer(&mut self, node: usize, ticket: u64, payload: RenewalReply) {
         if let Some(link) = self.nodes[node].tickets.remove(&ticket) {
-            self.cache_grant(node, link, &word);
-            self.tell_agent(link, Word::of_leader(word));
+            self.cache_grant(node, link, &payload);
+            self.send_to_agent(link, LinkMessage::from_reply(payload));
         }
     }
 
-    /// Only of a mistaken gateway.
-    fn cache_grant(&mut self, node: usize, link: usize, word: &Said) {
-        if let (true, Said::Grant(grant)) = (self.is(Mutant::CachedGrant), word)
+    /// For one mutant: remembers the grant, so that the gateway can answer later renewals itself.
+    fn cache_grant(&mut self, node: usize, link: usize, payload: &RenewalReply) {
+        if let (true, RenewalReply::Grant(grant)) = (self.is(Mutant::CachedGrant), payload)
             && let Some(link) = self.links.get(&link)
         {
             let host = self.machines[link.machine].host;
@@ -198,7 +201,7 @@ impl World {
         }
     }
 
-    /// One entry for everything that is here.
+    /// Proposes the current batch of reports as one log entry.
     pub(super) fn propose_reporting(&mut self, node: usize) {
         let at = self.wall_of_node(node);
         let entry = |one: &Reports| {
@@ -218,14 +221,14 @@ impl World {
             Ok(Reply::Batch(replies)) => replies,
             Ok(_) => Vec::new(),
             Err(_) if self.now - self.nodes[node].reporting_since < REPORT_TIMEOUT => {
-                return self.at_node(node, REPORT_RETRY, What::ReportsRetry);
+                return self.at_node(node, REPORT_RETRY, SimEvent::ReportsRetry);
             }
             Err(_) => Vec::new(),
         };
         let reported = std::mem::take(&mut self.nodes[node].reporting);
         for (at, one) in reported.into_iter().enumerate() {
             match replies.get(at).and_then(acknowledgement) {
-                Some(message) => self.tell_agent(one.link, Word::Down(message)),
+                Some(message) => self.send_to_agent(one.link, LinkMessage::Down(message)),
                 None => self.cut(node, one.host, one.link, go_away("unreported")),
             }
         }
@@ -249,7 +252,7 @@ impl World {
         }
     }
 
-    /// P18: an identity that was removed is cut as soon as this node has applied that.
+    /// Disconnects removed hosts as soon as this node has applied their removal (rule P18).
     pub(super) fn cut_removed(&mut self, node: usize) {
         if self.is(Mutant::RemovedNotCut) {
             return;
@@ -309,7 +312,7 @@ impl World {
     fn push(&mut self, node: usize, host: HostId, frames: Vec<v1::Desired>) {
         let Some(link) = self.nodes[node].agents.get(&host).map(|agent| agent.link) else { return };
         for frame in frames {
-            self.tell_agent(link, Word::Down(node_message::Message::Desired(frame)));
+            self.send_to_agent(link, LinkMessage::Down(node_message::Message::Desired(frame)));
         }
     }
 
@@ -317,10 +320,10 @@ impl World {
     pub(super) fn node_pulse(&mut self, node: usize) {
         self.check_served(node);
         self.ask_clocks(node);
-        self.at_node(node, PULSE, What::NodePulse);
+        self.at_node(node, PULSE, SimEvent::NodePulse);
         let leader = self.log.leader.filter(|leader| self.log.began && self.can_serve(*leader));
         let current = self.nodes[node].applied >= self.log.committed();
-        let joined = |leader| self.network.is_joined(Spot::Node(node), Spot::Node(leader));
+        let joined = |leader| self.network.is_connected(Endpoint::Node(node), Endpoint::Node(leader));
         if leader.is_some_and(joined) && current {
             self.nodes[node].fresh_at = self.now;
             self.nodes[node].sent_away = false;
@@ -338,7 +341,7 @@ impl World {
             self.nodes[node].sent_away = true;
             let links: Vec<usize> = self.nodes[node].agents.values().map(|s| s.link).collect();
             for link in links {
-                self.tell_agent(link, Word::Down(go_away("no_leader")));
+                self.send_to_agent(link, LinkMessage::Down(go_away("no_leader")));
             }
         }
     }

@@ -9,13 +9,13 @@ use clap::Args;
 use super::command::{cores, play_safely};
 use super::{CAN_BE_CHOSEN, Case, MINUTES_DEFAULT, Mutant, spending, steady};
 
-/// Within which a mistake has to be noticed.
+/// The time within which a bug has to be detected.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
-/// What the command was given.
+/// The command-line arguments.
 #[derive(Debug, Args)]
 pub struct Arguments {
-    /// Only this mistake (may be repeated).
+    /// Only this bug (may be repeated).
     #[arg(long, value_name = "ID", value_parser = mutant)]
     only: Vec<Mutant>,
     /// The first seed.
@@ -30,10 +30,11 @@ pub(super) fn mutant(id: &str) -> Result<Mutant, String> {
     })
 }
 
-/// Whether mistakes can be chosen.
+/// Checks that this build can inject bugs.
 ///
 /// # Errors
-/// When they cannot, with the command that builds what can.
+///
+/// When it cannot; the message names the command that makes such a build.
 pub(super) fn check_build() -> anyhow::Result<()> {
     anyhow::ensure!(
         CAN_BE_CHOSEN,
@@ -42,7 +43,7 @@ pub(super) fn check_build() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A seed that noticed.
+/// A seed that detected a bug, and the check that failed.
 #[derive(Debug, Clone)]
 struct Caught {
     seed: u64,
@@ -50,10 +51,11 @@ struct Caught {
     what: String,
 }
 
-/// Runs the command; whether every mistake was noticed.
+/// Runs the command and returns whether every bug was detected.
 ///
 /// # Errors
-/// When this build can make no mistakes.
+///
+/// When this build cannot inject bugs.
 pub fn run(arguments: &Arguments) -> anyhow::Result<bool> {
     check_build()?;
     let wanted: &[Mutant] = if arguments.only.is_empty() { Mutant::ALL } else { &arguments.only };
@@ -82,20 +84,20 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<bool> {
     Ok(missed == 0)
 }
 
-/// What steady load shows of it.
+/// Looks for the bug with the steady-load simulation.
 fn load(mutant: Mutant) -> Option<Caught> {
     let what = steady::play(steady::SHORT, Some(mutant)).err()?;
     Some(Caught { seed: 0, rule: "steady", what })
 }
 
-/// The first seed of budgets and schedules that notices, if one does in time.
+/// The first seed of the spending simulation that detects the bug within the time limit.
 fn spend(mutant: Mutant, from: u64) -> Option<Caught> {
     let began = Instant::now();
     let (seed, failure) = spending::notices(mutant, (from..).take_while(|_| began.elapsed() < TIMEOUT))?;
     Some(Caught { seed, rule: failure.rule, what: failure.what })
 }
 
-/// The first seed from `from` on that notices, if one does in time.
+/// The first seed from `from` on that detects the bug within the time limit.
 fn hunt(mutant: Mutant, from: u64) -> Option<Caught> {
     let (next, over, began) = (AtomicU64::new(from), AtomicBool::new(false), Instant::now());
     let caught: Mutex<Option<Caught>> = Mutex::new(None);
@@ -111,7 +113,8 @@ fn hunt(mutant: Mutant, from: u64) -> Option<Caught> {
                         continue;
                     }
                     over.store(true, Ordering::Relaxed);
-                    // Every seed below has been begun and is played to its end: the lowest is always the same.
+                    // Every lower seed has already started and runs to its end, so the result is
+                    // deterministic.
                     let Ok(mut caught) = caught.lock() else { return };
                     if caught.as_ref().is_none_or(|other| seed < other.seed) {
                         *caught = Some(Caught { seed, rule: broken.rule, what: broken.what });
@@ -128,7 +131,7 @@ mod tests {
     use super::super::FaultKind::AllClocks;
     use super::*;
 
-    /// Seeds within which each has to be noticed.
+    /// Each bug has to be detected by a seed below this.
     const SOON: u64 = 40;
 
     #[test]

@@ -1,5 +1,7 @@
-//! One host that does not recover when everything else does: it stays off, or reboots repeatedly. Its restartable runners must resume
-//! elsewhere within the stated time: 1.01 holds after its machine's last message (P7, P8).
+//! Keeps one host broken (ill) when everything else recovers: it stays off, or reboots repeatedly. Its
+//! restartable runners must resume elsewhere at most 1.01 holds after its last message (rules P7, P8 in
+//! docs/protocol.md). A hold is how long a restartable runner may live without contact with the cluster. This
+//! file also finds runners that wait although a host has free slots.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +18,7 @@ use super::world::World;
 /// Allowance beyond the stated time, for the leader's checks, a commit and a plan.
 const TIMEOUT: Ns = 8 * SECOND;
 
-/// What is wrong with it.
+/// The way in which the host stays broken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ill {
     Off,
@@ -24,8 +26,8 @@ pub(super) enum Ill {
 }
 
 impl World {
-    /// In one world of three some host stays ill, if others could do its work.
-    pub(super) fn fall_ill(&mut self) {
+    /// In one simulation of three, keeps a host broken, provided that another host could take its runners.
+    pub(super) fn keep_host_broken(&mut self) {
         let mut random = Random::new(self.plan.seed, "ill");
         let ill = match random.below(6) {
             0 => Ill::Off,
@@ -72,19 +74,19 @@ impl World {
     fn stranded_since(&self, runner: &RunnerRecord) -> Option<Ns> {
         let since = self.taken.since(runner.id, runner.epoch)?;
         let host = self.log.mirror.host(runner.host?)?;
-        let goes_on = runner.restart_wanted || (runner.is_live() && runner.want == Want::Run);
-        // P11, P13: a runner that may run forever is never replaced.
+        let continues = runner.restart_wanted || (runner.is_live() && runner.want == Want::Run);
+        // A runner that may run forever is never replaced (rules P11, P13).
         let ends = runner.on_disconnect == OnDisconnect::Stop && host.lease.bound == LeaseBound::Bounded;
         let hold = runner.hold_ms.max(host.lease.ttl_ms) * MS + WIDENED_MAX;
         let due = since.max(self.plan.heals_at + LEADER_WITHIN) + hold / 100 * 101 + TIMEOUT;
         // On a machine that stays off, only a person can know the fate of processes that no signal could end.
         let named = runner.exit.as_ref().is_some_and(|exit| !exit.leftovers.is_empty());
         let ends = ends && !(named && self.is_off(host.id));
-        (goes_on && ends && !host.unlisted && self.now > due).then_some(since)
+        (continues && ends && !host.unlisted && self.now > due).then_some(since)
     }
 
-    /// Runners that wait although a host that was asked for, or any, shows free room: what a person would see, whatever the
-    /// planner thinks.
+    /// Finds runners that wait although a suitable host has a free slot. This judges as a user would, without
+    /// asking the scheduler.
     pub(super) fn find_waiting(
         &self,
         working: &std::collections::BTreeSet<HostId>,
@@ -95,13 +97,14 @@ impl World {
             return;
         }
         let now = state.now().max(Millis(self.wall(0)));
-        let has_room = |host: &&HostRecord| {
+        let has_capacity = |host: &&HostRecord| {
             let open = host.state == HostState::Ready && !host.cordoned && working.contains(&host.id);
             open && state.host_load(host.id).slots < host.slots
         };
-        let free: Vec<&HostRecord> = state.hosts().filter(has_room).collect();
+        let free: Vec<&HostRecord> = state.hosts().filter(has_capacity).collect();
         let waits = |runner: &&RunnerRecord| {
-            // Before version 6 a name meant the one host that had it at the launch, be it gone by now.
+            // Before cluster version 6, a host name meant the host that had it at launch time, even if that
+            // host is gone.
             let may = runner.spec.host.is_empty() || state.is_at(VERSION_6);
             may && runner.state == RunnerState::Pending
                 && runner.admitted

@@ -1,5 +1,8 @@
-//! What a node does while it believes it is the leader: the lease loop and placement. As in the real node, the loop waits for each of
-//! its proposals, and a new one of the same term is effectively dead once the term is over.
+//! Simulates what a node does while it believes it is the leader: it answers lease renewals, fences silent
+//! hosts and places runners. To fence a silent host is to declare its restartable runners dead, so that they
+//! can start elsewhere. As in the real node, the lease loop waits for each of its proposals, and confirms
+//! with a majority (a round) that it still leads before it answers renewals. A mutant is a bug that the
+//! simulation injects on purpose.
 
 use std::collections::VecDeque;
 
@@ -12,14 +15,14 @@ use stratavore_proto::v1;
 
 use super::clock::{MS, Ns, SECOND};
 use super::forget::Trims;
-use super::link::Word as LinkWord;
+use super::link::LinkMessage;
 use super::mutant::Mutant;
-use super::network::Spot;
+use super::network::Endpoint;
 use super::node::{Ask, Done, Failure};
-use super::world::{What, World};
+use super::world::{SimEvent, World};
 
-/// As in the node: timer checks per lease.
-const LOOKS_PER_LEASE: u64 = 20;
+/// How often the lease timers are checked during one lease, as in the real node.
+const TICKS_PER_LEASE: u64 = 20;
 
 /// Placement runs again after this long, for changes that only time causes: the end of a back-off.
 const PLACE_TICK: Ns = SECOND;
@@ -45,29 +48,29 @@ pub(super) struct Request {
 }
 
 #[derive(Debug)]
-enum Chore {
-    Judge(Request),
-    Say(ReplyTo, RenewalReply),
+enum LeaderTask {
+    Decide(Request),
+    Answer(ReplyTo, RenewalReply),
     Propose(Command),
 }
 
-/// A term that this node believes to lead.
+/// The state of a node that believes it is the leader.
 #[derive(Debug)]
 pub(super) struct Lead {
     pub(super) term: u64,
-    /// By the node's own clock.
+    /// When the term began, by the node's own clock.
     origin: Ns,
     /// None before the term's own first commit.
     leases: Option<Leases>,
     /// Used only by a mutant leader: timers that receive no renewals.
-    pub(super) deaf: Option<Leases>,
+    pub(super) unrenewed: Option<Leases>,
     state_clock: StateClock,
     asking: bool,
     busy: bool,
     pub(super) requests: Vec<Request>,
     batch: Vec<Request>,
-    agenda: VecDeque<Chore>,
-    look_due: bool,
+    tasks: VecDeque<LeaderTask>,
+    tick_due: bool,
     assigning: bool,
     /// Speculative placements that were proposed with a launch are in flight.
     pub(super) guessing: bool,
@@ -89,21 +92,21 @@ impl World {
             term,
             origin,
             leases: None,
-            deaf: None,
+            unrenewed: None,
             state_clock: StateClock::default(),
             asking: false,
             busy: false,
             requests: Vec::new(),
             batch: Vec::new(),
-            agenda: VecDeque::new(),
-            look_due: false,
+            tasks: VecDeque::new(),
+            tick_due: false,
             assigning: false,
             guessing: false,
             placed_at: 0,
             trims: Trims::default(),
         });
         self.ask_round(node, term, Ask::Begin);
-        self.at_node(node, self.look_pause(), What::LeaderLook);
+        self.at_node(node, self.tick_interval(), SimEvent::LeaderTick);
         self.place(node);
     }
 
@@ -114,8 +117,8 @@ impl World {
         }
     }
 
-    fn look_pause(&self) -> Ns {
-        self.plan.lease.ttl_ms * MS / LOOKS_PER_LEASE
+    fn tick_interval(&self) -> Ns {
+        self.plan.lease.ttl_ms * MS / TICKS_PER_LEASE
     }
 
     pub(super) fn propose_as_leader(
@@ -130,36 +133,36 @@ impl World {
         self.propose(node, Entry { actor: Actor::System, request_id: None, at, term, command }, done);
     }
 
-    pub(super) fn rounded(&mut self, node: usize, term: u64, ask: Ask, holds: bool) {
+    pub(super) fn round_done(&mut self, node: usize, term: u64, ask: Ask, holds: bool) {
         let now = self.nodes[node].clock.at(self.now);
         let Some(origin) = self.nodes[node].lead.as_ref().filter(|l| l.term == term).map(|l| l.origin) else {
             return;
         };
         let began = moment(now, origin);
         let clocks = (ask == Ask::Begin && holds).then(|| self.lease_clocks(node, began));
-        let deaf = self.is(Mutant::EitherClock).then(|| Leases::new(began));
+        let unrenewed = self.is(Mutant::EitherClock).then(|| Leases::new(began));
         let Some(lead) = &mut self.nodes[node].lead else { return };
         match (ask, holds) {
-            (Ask::Begin, true) => (lead.leases, lead.deaf) = (clocks, deaf),
+            (Ask::Begin, true) => (lead.leases, lead.unrenewed) = (clocks, unrenewed),
             (Ask::Begin, false) => return self.ask_round(node, term, Ask::Begin),
             (Ask::Renewals, holds) => {
                 lead.asking = false;
                 let batch = std::mem::take(&mut lead.batch);
                 if holds {
-                    lead.agenda.extend(batch.into_iter().map(Chore::Judge));
+                    lead.tasks.extend(batch.into_iter().map(LeaderTask::Decide));
                 }
             }
         }
         self.lead_turn(node);
     }
 
-    pub(super) fn leader_look(&mut self, node: usize) {
-        let pause = self.look_pause();
+    pub(super) fn leader_tick(&mut self, node: usize) {
+        let pause = self.tick_interval();
         if let Some(lead) = &mut self.nodes[node].lead {
-            lead.look_due = true;
+            lead.tick_due = true;
             self.follow_registry(node);
-            self.look_at_bounds(node);
-            self.at_node(node, pause, What::LeaderLook);
+            self.check_table_limits(node);
+            self.at_node(node, pause, SimEvent::LeaderTick);
             self.lead_turn(node);
             let (now, lead) = (self.now, self.nodes[node].lead.as_ref());
             if lead.is_some_and(|lead| now >= lead.placed_at + PLACE_TICK) {
@@ -168,7 +171,7 @@ impl World {
         }
     }
 
-    /// A renewal reached the node that is taken for the leader.
+    /// Handles a renewal that has reached the node which its gateway believes to be the leader.
     pub(super) fn renewal_here(&mut self, node: usize, host: HostId, renewal: v1::Renewal, reply: ReplyTo) {
         let received = self.nodes[node].clock.at(self.now);
         if let Some(lead) = &mut self.nodes[node].lead {
@@ -177,7 +180,8 @@ impl World {
         }
     }
 
-    /// One turn of the loop: what is to be done, then the clocks, then a round for the renewals that are here.
+    /// Runs the lease loop until it has to wait: first the queued tasks, then the timers, then a round for
+    /// the waiting renewals.
     pub(super) fn lead_turn(&mut self, node: usize) {
         let forgets_fences = self.is(Mutant::GrantAfterFence);
         loop {
@@ -185,15 +189,15 @@ impl World {
             let subject = &mut self.nodes[node];
             let Some(lead) = subject.lead.as_mut().filter(|lead| !lead.busy && !lead.asking) else { return };
             let Some(leases) = &mut lead.leases else { return };
-            if let Some(chore) = lead.agenda.pop_front() {
-                self.do_chore(node, chore);
-            } else if lead.look_due {
-                lead.look_due = false;
+            if let Some(task) = lead.tasks.pop_front() {
+                self.run_task(node, task);
+            } else if lead.tick_due {
+                lead.tick_due = false;
                 let now = moment(now, lead.origin);
                 let mut due = leases.on_tick(now, &subject.state);
                 due.iter().filter(|_| forgets_fences).for_each(|due| leases.on_proposed(due, true));
-                due.extend(lead.deaf_tick(now, &subject.state));
-                lead.agenda.extend(due.into_iter().map(Chore::Propose));
+                due.extend(lead.tick_unrenewed(now, &subject.state));
+                lead.tasks.extend(due.into_iter().map(LeaderTask::Propose));
             } else if !lead.requests.is_empty() {
                 lead.batch = std::mem::take(&mut lead.requests);
                 lead.asking = true;
@@ -205,38 +209,38 @@ impl World {
         }
     }
 
-    fn do_chore(&mut self, node: usize, chore: Chore) {
-        match chore {
-            Chore::Judge(Request { host, renewal, received, reply }) => {
+    fn run_task(&mut self, node: usize, task: LeaderTask) {
+        match task {
+            LeaderTask::Decide(Request { host, renewal, received, reply }) => {
                 let subject = &mut self.nodes[node];
                 let Some(lead) = &mut subject.lead else { return };
                 let Some(leases) = &mut lead.leases else { return };
                 let received = moment(received, lead.origin);
                 let idle = self.plan.idle_renewals_per_second();
-                let RenewalDecision { reachable, answer: word, follow_up: due } =
+                let RenewalDecision { reachable, answer: payload, follow_up: due } =
                     decide_renewal(leases, &subject.state, subject.applied, host, renewal, received, idle);
                 if let Some(command) = due {
-                    lead.agenda.push_front(Chore::Propose(command));
+                    lead.tasks.push_front(LeaderTask::Propose(command));
                 }
-                if let Some(word) = word {
-                    lead.agenda.push_front(Chore::Say(reply, word));
+                if let Some(payload) = payload {
+                    lead.tasks.push_front(LeaderTask::Answer(reply, payload));
                 }
                 if let Some(command) = reachable {
-                    lead.agenda.push_front(Chore::Propose(command));
+                    lead.tasks.push_front(LeaderTask::Propose(command));
                 }
             }
-            Chore::Say(reply, word) => self.answer_renewal(node, reply, word),
-            Chore::Propose(command) => {
+            LeaderTask::Answer(reply, payload) => self.answer_renewal(node, reply, payload),
+            LeaderTask::Propose(command) => {
                 let waits = !self.is(Mutant::GrantAfterFence);
                 if let Some(lead) = &mut self.nodes[node].lead {
                     lead.busy = waits;
                 }
-                self.propose_as_leader(node, command, None, Done::Chore);
+                self.propose_as_leader(node, command, None, Done::LeaderTask);
             }
         }
     }
 
-    pub(super) fn chore_done(&mut self, node: usize, entry: &Entry, outcome: &Result<Reply, Failure>) {
+    pub(super) fn task_done(&mut self, node: usize, entry: &Entry, outcome: &Result<Reply, Failure>) {
         let Some(lead) = self.nodes[node].lead.as_mut().filter(|lead| Some(lead.term) == entry.term) else {
             return;
         };
@@ -247,19 +251,19 @@ impl World {
         self.lead_turn(node);
     }
 
-    fn answer_renewal(&mut self, node: usize, reply: ReplyTo, word: RenewalReply) {
-        self.check_word(node, &word);
+    fn answer_renewal(&mut self, node: usize, reply: ReplyTo, payload: RenewalReply) {
+        self.check_renewal_reply(node, &payload);
         match reply {
-            ReplyTo::Own(link) => self.tell_agent(link, LinkWord::of_leader(word)),
+            ReplyTo::Own(link) => self.send_to_agent(link, LinkMessage::from_reply(payload)),
             ReplyTo::Peer { node: peer, life, ticket } => {
-                let open = self.network.is_open(Spot::Node(node), Spot::Node(peer));
+                let open = self.network.is_open(Endpoint::Node(node), Endpoint::Node(peer));
                 if self.nodes[peer].life != life || !open || self.is_dropped() {
                     return;
                 }
                 for _ in 0..=u32::from(self.is_doubled()) {
                     let after = self.relay_delay();
-                    let word = Box::new(word.clone());
-                    self.at_node(peer, after, What::RelayedAnswer { ticket, word });
+                    let payload = Box::new(payload.clone());
+                    self.at_node(peer, after, SimEvent::RelayedAnswer { ticket, payload });
                 }
             }
         }
@@ -275,7 +279,7 @@ impl World {
         }
     }
 
-    /// Plans as soon as something was applied; one proposal at a time.
+    /// Plans placements for the queued runners and proposes them, unless such a proposal is in flight.
     pub(super) fn place(&mut self, node: usize) {
         let (now, wall) = (self.nodes[node].clock.at(self.now), self.stamp(node));
         let subject = &mut self.nodes[node];
@@ -296,9 +300,10 @@ impl World {
         }
     }
 
-    /// A refused placement is planned again after a moment, as the node's loop is slower than a virtual one.
+    /// Plans again after a short pause. The real loop takes time, while this one would repeat a refused
+    /// placement in the same instant.
     fn place_later(&mut self, node: usize) {
-        self.at_node(node, 20 * MS, What::Place);
+        self.at_node(node, 20 * MS, SimEvent::Place);
     }
 }
 

@@ -1,5 +1,6 @@
-//! Simulates the agent's ledger: writes in the order that the core decided. The index that may be recorded depends on which starts still
-//! lack a directory.
+//! Simulates the agent's ledger, which writes one directory for each runner to disk, in the order that the
+//! agent's decision logic asks for. The ledger also stores `seen`, the highest log index whose start orders
+//! all have a directory. A shim is the small process that supervises one runner and outlives the agent.
 
 use std::collections::VecDeque;
 
@@ -9,15 +10,15 @@ use stratavore_proto::v1;
 
 use super::clock::{MS, Ns, SECOND};
 use super::machine::Dir;
-use super::world::{What, World};
+use super::world::{SimEvent, World};
 
-/// As the agent: how often it looks at its disk.
+/// How often the agent checks whether its disk is full.
 pub(super) const DISK_PERIOD: Ns = 5 * SECOND;
 
-/// `rev` of an end without shim: above the 0 of "not started yet".
+/// The report revision of a runner that ended without a shim. It is above 0, which means "not started yet".
 const UNSTARTED_REV: u64 = 1;
 
-/// What is to be written.
+/// A pending write.
 #[derive(Debug)]
 pub(super) enum Op {
     Intend { keys: Vec<RunnerKey>, seen: Epoch },
@@ -28,8 +29,8 @@ pub(super) enum Op {
 }
 
 impl World {
-    pub(super) fn look_at_disk(&mut self, machine: usize) {
-        self.at_agent(machine, DISK_PERIOD, What::DiskLook);
+    pub(super) fn check_disk(&mut self, machine: usize) {
+        self.at_agent(machine, DISK_PERIOD, SimEvent::CheckDisk);
         let full = self.machines[machine].disk.full > 0;
         let forget = self.random.chance(100);
         let subject = &mut self.machines[machine];
@@ -38,7 +39,7 @@ impl World {
             agent.disk_full = full;
             return self.core(machine, |core, out| on_disk(core, full, out));
         }
-        // Retention.
+        // Now and then, deletes the directory of a runner whose end the cluster has acknowledged.
         let oldest = subject.disk.dirs.iter().find(|(_, dir)| dir.acknowledged && forget);
         if let Some(key) = oldest.map(|(key, _)| key.clone()) {
             subject.disk.dirs.remove(&key);
@@ -56,7 +57,7 @@ impl World {
         let Some(agent) = &mut self.machines[machine].agent else { return };
         agent.ops.push_back(op);
         if !std::mem::replace(&mut agent.batch_due, true) {
-            self.at_agent(machine, latency, What::Batch);
+            self.at_agent(machine, latency, SimEvent::Batch);
         }
     }
 
@@ -121,7 +122,7 @@ impl World {
         if !again.is_empty() {
             agent.ops = again;
             agent.batch_due = true;
-            self.at_agent(machine, DISK_PERIOD, What::Batch);
+            self.at_agent(machine, DISK_PERIOD, SimEvent::Batch);
         }
         for (key, event) in events {
             self.core(machine, |core, out| on_runner(core, &key, event, out));
@@ -132,7 +133,7 @@ impl World {
     }
 }
 
-/// As the ledger records it.
+/// The end record of a runner that never started.
 fn concluded(key: &RunnerKey, state: v1::RunnerState, reason: String, wall: u64) -> v1::Observation {
     let code = reason.split_once(':').map_or(reason.as_str(), |(code, _)| code).to_owned();
     v1::Observation {

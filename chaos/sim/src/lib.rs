@@ -11,6 +11,10 @@
 //! The decision logic is the product's: `model::apply`, `scheduler::plan`, the node's [`stratavore_node::sans_io`], the agent's
 //! [`stratavore_agent::supervisor`] and [`stratavore_agent::sans_io`]. Simulated here: raft, the network, disks, clocks, processes,
 //! people. In the first phase no invariant may break; then all faults heal and the cluster has to recover.
+//!
+//! A shim is the small process that supervises one runner and outlives the agent. A world is the simulated
+//! cluster of one random seed, an act is a simulated person's action, and a mutant is a bug that the
+//! simulation injects on purpose.
 
 mod acts;
 mod agent;
@@ -81,7 +85,7 @@ pub const MINUTES_DEFAULT: u64 = 10;
 /// The longest run of one seed, a virtual day.
 pub const MINUTES_MAX: u64 = 24 * 60;
 
-/// What to play.
+/// What to simulate: a seed and its options.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Case {
     pub seed: u64,
@@ -90,12 +94,12 @@ pub struct Case {
     pub only: Vec<FaultKind>,
     /// Faults and acts of the plan that are left out, by their number: faults first.
     pub without: BTreeSet<usize>,
-    /// A mistake made on purpose; a build without the feature `mutants` makes none.
+    /// A deliberate bug to inject. A build without the feature `mutants` ignores it.
     pub mutant: Option<Mutant>,
 }
 
 impl Case {
-    /// A seed with everything that belongs to it.
+    /// A seed with all its faults and actions.
     #[must_use]
     pub const fn new(seed: u64, minutes: u64) -> Self {
         Self { seed, minutes, only: Vec::new(), without: BTreeSet::new(), mutant: None }
@@ -126,7 +130,7 @@ impl Case {
     }
 }
 
-/// What became of a case.
+/// The result of a case.
 #[derive(Debug, Clone, Default)]
 pub struct Outcome {
     pub broken: Option<Broken>,
@@ -142,7 +146,7 @@ pub struct Outcome {
     pub faults: BTreeMap<&'static str, u64>,
     /// How often each kind of event was committed.
     pub tally: BTreeMap<&'static str, u64>,
-    /// The last lines of what happened, if they were asked for.
+    /// The last lines of the event log, if it was asked for.
     pub story: Vec<String>,
 }
 
@@ -154,12 +158,12 @@ impl Outcome {
     }
 }
 
-/// Plays a case. `told`: with its story.
+/// Runs a case, and records its event log if `keep_log` is set.
 #[must_use]
-pub fn play(case: &Case, told: bool) -> Outcome {
+pub fn play(case: &Case, keep_log: bool) -> Outcome {
     let plan = case.plan();
     let heals_at = plan.heals_at;
-    let mut world = World::new(plan, told);
+    let mut world = World::new(plan, keep_log);
     world.play(heals_at);
     if !world.is_over() {
         world.play_healing();
@@ -169,11 +173,11 @@ pub fn play(case: &Case, told: bool) -> Outcome {
         played_ns: world.now,
         events: world.events,
         entries: world.log.committed(),
-        faults: world.watched.faults.clone(),
-        starts: world.watched.starts(),
-        tally: world.watched.tally.clone(),
+        faults: world.checks.faults.clone(),
+        starts: world.checks.starts(),
+        tally: world.checks.tally.clone(),
         story: world.story.lines(),
-        broken: world.watched.broken,
+        broken: world.checks.broken,
     }
 }
 
@@ -182,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_seed_twice_is_the_same_world_twice() {
+    fn a_seed_is_deterministic() {
         for seed in 1..4 {
             let case = Case::new(seed, 2);
             let (one, other) = (play(&case, false), play(&case, true));
@@ -193,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_world_does_something() {
+    fn a_seed_commits_entries_and_starts_runners() {
         let outcome = play(&Case::new(1, 2), false);
         assert!(outcome.entries > 50 && outcome.events > 5_000 && outcome.starts > 0, "{outcome:?}");
     }

@@ -1,5 +1,6 @@
-//! Simulated connections between agents and nodes: each is ordered and lossless, like QUIC. Messages delayed by a cut arrive late, or
-//! never if the cut outlasts the idle timeout.
+//! Simulated connections between agents and nodes: each is ordered and lossless, like QUIC. Messages delayed
+//! by a network partition arrive late, or never if the partition outlasts the idle timeout. `Up` is from
+//! agent to node. A process's `life` counts its restarts, so that a restarted process gets no old messages.
 
 use std::collections::VecDeque;
 
@@ -7,8 +8,8 @@ use stratavore_node::sans_io;
 use stratavore_proto::v1::{self, agent_message, node_message};
 
 use super::clock::{MS, Ns, SECOND};
-use super::network::Spot;
-use super::world::{What, World};
+use super::network::Endpoint;
+use super::world::{SimEvent, World};
 
 /// A connection over which nothing comes for so long is dead.
 const IDLE_TIMEOUT: Ns = 45 * SECOND;
@@ -18,31 +19,31 @@ const RETRY: Ns = 100 * MS;
 
 /// A message on a connection.
 #[derive(Debug)]
-pub(super) enum Word {
+pub(super) enum LinkMessage {
     Up(agent_message::Message),
     Down(node_message::Message),
     /// The node closes the connection after this.
     Close,
 }
 
-impl Word {
-    pub(super) fn of_leader(word: sans_io::RenewalReply) -> Self {
-        match word {
+impl LinkMessage {
+    pub(super) fn from_reply(payload: sans_io::RenewalReply) -> Self {
+        match payload {
             sans_io::RenewalReply::Grant(grant) => Self::Down(node_message::Message::Grant(grant)),
             sans_io::RenewalReply::Refused(refused) => Self::Down(node_message::Message::Refused(refused)),
         }
     }
 }
 
-/// One direction.
+/// One direction of a connection, with the messages that a partition holds back.
 #[derive(Debug, Default)]
 struct Way {
     last: Ns,
-    held: VecDeque<Word>,
+    held: VecDeque<LinkMessage>,
     held_since: Ns,
 }
 
-/// One connection, and who still has it.
+/// One connection. `at_agent` and `at_node` say which ends still have it open.
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) machine: usize,
@@ -73,7 +74,7 @@ impl World {
     }
 
     /// From the agent to the node.
-    pub(super) fn tell_node(&mut self, number: usize, message: agent_message::Message) {
+    pub(super) fn send_to_node(&mut self, number: usize, message: agent_message::Message) {
         let (now, delay) = (self.now, self.delay());
         let Some(link) = self.links.get_mut(&number).filter(|link| link.at_agent && link.at_node) else {
             return;
@@ -81,13 +82,13 @@ impl World {
         link.up.last = (link.up.last + 1).max(now + delay);
         let (node, after) = (link.node, link.up.last - now);
         if self.nodes[node].life == link.node_life {
-            let word = Box::new(Word::Up(message));
-            self.at_node(node, after, What::Up { link: number, word });
+            let payload = Box::new(LinkMessage::Up(message));
+            self.at_node(node, after, SimEvent::Up { link: number, payload });
         }
     }
 
     /// From the node to the agent.
-    pub(super) fn tell_agent(&mut self, number: usize, word: Word) {
+    pub(super) fn send_to_agent(&mut self, number: usize, payload: LinkMessage) {
         let (now, delay) = (self.now, self.delay());
         let Some(link) = self.links.get_mut(&number).filter(|link| link.at_agent && link.at_node) else {
             return;
@@ -95,20 +96,25 @@ impl World {
         link.down.last = (link.down.last + 1).max(now + delay);
         let (machine, after) = (link.machine, link.down.last - now);
         if self.machines[machine].agent_life == link.agent_life {
-            self.at_agent(machine, after, What::Down { link: number, word: Box::new(word) });
+            self.at_agent(machine, after, SimEvent::Down { link: number, payload: Box::new(payload) });
         }
     }
 
     /// Whether a message that has come this far is delivered; otherwise it is held, with every message after it.
-    pub(super) fn arrives(&mut self, number: usize, word: Word, upwards: bool) -> Option<Word> {
+    pub(super) fn arrives(
+        &mut self,
+        number: usize,
+        payload: LinkMessage,
+        upwards: bool,
+    ) -> Option<LinkMessage> {
         let now = self.now;
         let link = self.links.get_mut(&number)?;
-        let (node, machine) = (Spot::Node(link.node), Spot::Machine(link.machine));
+        let (node, machine) = (Endpoint::Node(link.node), Endpoint::Machine(link.machine));
         let (from, to) = if upwards { (machine, node) } else { (node, machine) };
         let open = self.network.is_open(from, to);
         let way = if upwards { &mut link.up } else { &mut link.down };
         if open && way.held.is_empty() {
-            return Some(word);
+            return Some(payload);
         }
         if way.held.is_empty() {
             way.held_since = now;
@@ -116,19 +122,19 @@ impl World {
         }
         if let Some(link) = self.links.get_mut(&number) {
             let way = if upwards { &mut link.up } else { &mut link.down };
-            way.held.push_back(word);
+            way.held.push_back(payload);
         }
         None
     }
 
     fn queue_retry(&mut self, link: usize, upwards: bool) {
-        self.at(self.now + RETRY, What::LinkRetry { link, upwards });
+        self.at(self.now + RETRY, SimEvent::LinkRetry { link, upwards });
     }
 
     pub(super) fn retry_link(&mut self, number: usize, upwards: bool) {
         let now = self.now;
         let Some(link) = self.links.get_mut(&number) else { return };
-        let (node, machine) = (Spot::Node(link.node), Spot::Machine(link.machine));
+        let (node, machine) = (Endpoint::Node(link.node), Endpoint::Machine(link.machine));
         let (from, to) = if upwards { (machine, node) } else { (node, machine) };
         let way = if upwards { &mut link.up } else { &mut link.down };
         if now - way.held_since > IDLE_TIMEOUT {
@@ -140,35 +146,35 @@ impl World {
         let held = std::mem::take(&mut way.held);
         let (node, machine) = (link.node, link.machine);
         let (node_life, agent_life) = (link.node_life, link.agent_life);
-        for word in held {
-            let word = Box::new(word);
+        for payload in held {
+            let payload = Box::new(payload);
             if upwards && self.nodes[node].life == node_life {
-                self.at_node(node, 0, What::Up { link: number, word });
+                self.at_node(node, 0, SimEvent::Up { link: number, payload });
             } else if !upwards && self.machines[machine].agent_life == agent_life {
-                self.at_agent(machine, 0, What::Down { link: number, word });
+                self.at_agent(machine, 0, SimEvent::Down { link: number, payload });
             }
         }
     }
 
-    /// Neither side has it any more, each as soon as it notices.
+    /// Closes the connection at both ends.
     fn break_link(&mut self, number: usize) {
         let Some(link) = self.links.remove(&number) else { return };
         if link.at_agent && self.machines[link.machine].agent_life == link.agent_life {
-            self.at_agent(link.machine, MS, What::AgentLinkGone(number));
+            self.at_agent(link.machine, MS, SimEvent::AgentLinkGone(number));
         }
         if link.at_node && self.nodes[link.node].life == link.node_life {
-            self.at_node(link.node, MS, What::NodeLinkGone(number));
+            self.at_node(link.node, MS, SimEvent::NodeLinkGone(number));
         }
     }
 
-    /// The agent has let go of it, or is dead; the node notices some time later.
+    /// Closes the agent's end; the node notices some time later.
     pub(super) fn drop_link_at_agent(&mut self, number: usize) {
         let after = self.random.between(MS, 4 * SECOND);
         let Some(link) = self.links.get_mut(&number).filter(|link| link.at_agent) else { return };
         link.at_agent = false;
         let (node, node_life) = (link.node, link.node_life);
         if link.at_node && self.nodes[node].life == node_life {
-            self.at_node(node, after, What::NodeLinkGone(number));
+            self.at_node(node, after, SimEvent::NodeLinkGone(number));
         }
         self.links.remove(&number);
     }
@@ -183,7 +189,7 @@ impl World {
                 && link.at_agent
                 && self.machines[link.machine].agent_life == link.agent_life
             {
-                self.at_agent(link.machine, after, What::AgentLinkGone(number));
+                self.at_agent(link.machine, after, SimEvent::AgentLinkGone(number));
             }
         }
     }
@@ -197,19 +203,19 @@ impl World {
         }
     }
 
-    /// Says goodbye and closes from the node's side.
+    /// Closes the node's end, after sending `last` if there is one.
     pub(super) fn close_link(&mut self, number: usize, last: Option<node_message::Message>) {
         if let Some(last) = last {
-            self.tell_agent(number, Word::Down(last));
+            self.send_to_agent(number, LinkMessage::Down(last));
         }
-        self.tell_agent(number, Word::Close);
+        self.send_to_agent(number, LinkMessage::Close);
         if let Some(link) = self.links.get_mut(&number) {
             link.at_node = false;
         }
     }
 }
 
-/// As the node says it.
+/// The message with which a node tells an agent to connect elsewhere.
 pub(super) fn go_away(code: &str) -> node_message::Message {
     node_message::Message::GoAway(v1::GoAway { reason: code.to_owned(), code: code.to_owned() })
 }

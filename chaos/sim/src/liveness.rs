@@ -1,6 +1,7 @@
-//! I16: when all faults have healed, the cluster recovers and serves. It has a leader within 5 s and ready hosts within 25 s (an agent
-//! that has failed for long pauses for up to 8 s before its next round). Once every wait that the protocol requires is over, the running
-//! state matches the desired state everywhere.
+//! Checks that the cluster recovers when all faults have ended (rule I16 in docs/protocol.md). It has a
+//! leader within 5 s and ready hosts within 25 s (an agent that has failed for long pauses for up to 8 s
+//! before it dials again). Once every wait that the protocol requires is over, exactly the wanted runners are
+//! running. A hold is how long a restartable runner may live without contact with the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,22 +15,23 @@ use super::world::World;
 
 pub(super) const LEADER_WITHIN: Ns = 5 * SECOND;
 const HOSTS_WITHIN: Ns = 25 * SECOND;
-/// The extra time that hosts wait before they follow a restored cluster (P1), including their agents' longest pause.
+/// The extra time that hosts wait before they follow a restored cluster (rule P1), including their agents'
+/// longest pause.
 const FOLLOWED_WITHIN: Ns = 25 * SECOND;
-/// Beyond the waits of the protocol.
+/// The time allowed for recovery in addition to the waits that the protocol requires.
 const ALL_WITHIN: Ns = 40 * SECOND;
 
 /// A discrepancy must persist over this many checks, since commands exit on their own all the time.
-const LOOKS: u32 = 4;
-const BETWEEN_LOOKS: Ns = 6 * SECOND;
+const CHECKS: u32 = 4;
+const CHECK_PAUSE: Ns = 6 * SECOND;
 
-/// The longest wait that maintenance can have asked for.
+/// The most by which a simulated maintenance window can lengthen a hold.
 pub(super) const WIDENED_MAX: Ns = 45 * SECOND;
 
 impl World {
-    /// Heals everything and looks whether the cluster heals.
+    /// Ends all faults and checks that the cluster recovers.
     pub(super) fn play_healing(&mut self) {
-        self.fall_ill();
+        self.keep_host_broken();
         self.heal();
         let healed = self.now;
         // A host that joins meanwhile has its own deadline.
@@ -39,9 +41,9 @@ impl World {
         {
             return self.broken("I16", "nobody leads 5 s after everything is healed".into());
         }
-        self.put_right();
+        self.undo_operator_changes();
         // Everything waits for hosts that have to find their way to a restored cluster.
-        let healed = healed + if self.any_follows_the_lost() { FOLLOWED_WITHIN } else { 0 };
+        let healed = healed + if self.any_follows_old_incarnation() { FOLLOWED_WITHIN } else { 0 };
         self.play(healed + HOSTS_WITHIN);
         let late = self
             .unready_hosts()
@@ -53,19 +55,19 @@ impl World {
         self.end_leftovers();
         let hold = self.plan.lease.hold_max_ms.max(self.plan.lease.hold_ms) * MS;
         let waits = (hold + WIDENED_MAX + self.plan.lease.ttl_ms * MS) / 100 * 105;
-        self.cure_clock();
+        self.reset_wrong_clock();
         self.play(healed + ALL_WITHIN);
         self.ask_once_more();
         self.play(healed + ALL_WITHIN + waits);
-        self.look_until_right();
+        self.check_convergence();
         if !self.is_over() {
             self.check_promises();
         }
     }
 
-    fn look_until_right(&mut self) {
+    fn check_convergence(&mut self) {
         let mut wrong: Option<BTreeMap<String, String>> = None;
-        for _ in 0..LOOKS {
+        for _ in 0..CHECKS {
             if self.is_over() {
                 return;
             }
@@ -77,25 +79,26 @@ impl World {
                 return;
             }
             wrong = Some(now);
-            self.play(self.now + BETWEEN_LOOKS);
+            self.play(self.now + CHECK_PAUSE);
         }
         if let Some((_, what)) = wrong.into_iter().flatten().next().filter(|_| !self.is_over()) {
             self.broken("I16", what);
         }
     }
 
-    /// P1: hosts whose own incarnation is gone.
-    fn any_follows_the_lost(&self) -> bool {
+    /// Whether a host still follows the cluster as it was before a restore (rule P1).
+    fn any_follows_old_incarnation(&self) -> bool {
         let lost = 1..self.log.mirror.incarnation();
         self.machines.iter().any(|machine| !machine.retired && lost.contains(&machine.disk.followed))
     }
 
-    /// The original waits until its clone stops responding (P8).
+    /// Whether the host was cloned. Its original is admitted again only after the clone has gone silent (rule
+    /// P8).
     fn was_copied(&self, host: HostId) -> bool {
         self.machines.iter().any(|machine| machine.host == host && machine.scrapped)
     }
 
-    /// Somebody reboots the machines on which something is left that no signal ends.
+    /// Reboots the machines that have leftover processes which no signal can kill.
     fn end_leftovers(&mut self) {
         if !self.log.mirror.is_at(VERSION_6) {
             return;
@@ -125,11 +128,12 @@ impl World {
         present.map(|host| host.id).filter(|host| works(*host)).collect()
     }
 
-    /// The first release takes a machine that booted twice within seconds for its own copy, until `cluster finalize`.
+    /// Working hosts that are not ready. Before cluster version 6, hosts marked as cloned are exempt, because
+    /// a machine that boots twice within seconds is mistaken for its own clone.
     fn unready_hosts(&self) -> Vec<&HostRecord> {
         let working = self.working_hosts();
-        let revised = self.log.mirror.is_at(VERSION_6);
-        let heard = |host: &&HostRecord| working.contains(&host.id) && (revised || !host.cloned);
+        let since_v6 = self.log.mirror.is_at(VERSION_6);
+        let heard = |host: &&HostRecord| working.contains(&host.id) && (since_v6 || !host.cloned);
         self.log.mirror.hosts().filter(heard).filter(|host| host.state != HostState::Ready).collect()
     }
 
@@ -147,7 +151,7 @@ impl World {
         self.find_members(&mut found);
         let working = self.working_hosts();
         for runner in self.log.mirror.runners() {
-            if let Some(what) = self.why_not_right(runner, &working) {
+            if let Some(what) = self.runner_discrepancy(runner, &working) {
                 found.insert(runner.id.to_string(), format!("runner {}: {what}", runner.id));
             }
         }
@@ -158,18 +162,19 @@ impl World {
         found
     }
 
-    fn why_not_right(&self, runner: &RunnerRecord, working: &BTreeSet<HostId>) -> Option<String> {
+    fn runner_discrepancy(&self, runner: &RunnerRecord, working: &BTreeSet<HostId>) -> Option<String> {
         let host = runner.host.filter(|host| working.contains(host))?;
         let HostRecord { name, cloned, .. } = self.log.mirror.host(host)?;
-        // P8: the runner may be running on the other machine, until a person declares that there is none.
+        // The runner may be running on the other machine, until a person declares that there is none (rule
+        // P8).
         if *cloned && runner.on_disconnect == OnDisconnect::Keep && runner.marks.boot.is_some() {
             return None;
         }
         if !runner.is_live() {
             let named = runner.exit.as_ref().is_some_and(|exit| !exit.leftovers.is_empty());
             // A reboot ended the leftover processes.
-            let owed = !runner.settled && (!named || self.log.mirror.is_at(VERSION_6));
-            return owed.then(|| format!("nobody has shown it dead: {}", runner.reason));
+            let unproven = !runner.settled && (!named || self.log.mirror.is_at(VERSION_6));
+            return unproven.then(|| format!("nobody has shown it dead: {}", runner.reason));
         }
         if let Some(lost) = runner.lost {
             return Some(format!("it is lost ({}), and {name} is ready", lost.as_str()));
@@ -193,7 +198,7 @@ impl World {
         }
     }
 
-    /// P21: every registered node is a member, and the number of voters is odd.
+    /// Every registered node is a member, and the number of voters is odd (rule P21).
     fn find_members(&self, found: &mut BTreeMap<String, String>) {
         let state = &self.log.mirror;
         let registered = state.nodes().filter(|node| !node.removed).count();

@@ -1,4 +1,6 @@
-//! A simulated host machine: power, clock, disk, and which parts of an agent and its shims survive which failures.
+//! A simulated host machine: power, clock, disk, and which parts of an agent and its shims survive which
+//! failures. A shim is the small process that supervises one runner and outlives the agent. An epoch is one
+//! start of a runner.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,9 +15,9 @@ use super::mutant::Mutant;
 use super::plan::HostPlan;
 use super::power::Power;
 use super::shim::Shim;
-use super::world::{Happening, What, World};
+use super::world::{Scheduled, SimEvent, World};
 
-/// After a power cut a directory that nobody has synced may be gone when it is younger than this.
+/// A runner's directory that is younger than this has not been synced, and a power cut may lose it.
 const UNSYNCED: Ns = 5 * SECOND;
 
 /// A runner's directory.
@@ -45,14 +47,14 @@ pub(super) struct Disk {
     pub(super) dirs: BTreeMap<RunnerKey, Dir>,
     pub(super) seen: Epoch,
     pub(super) connection: u64,
-    /// P1: the incarnation that the host follows; 0 before the first.
+    /// The incarnation of the cluster that the host follows, which each restore raises; 0 before the first
+    /// connection (rule P1 in docs/protocol.md).
     pub(super) followed: u64,
     pub(super) full: u32,
     /// Ended epochs whose directories retention has removed.
     pub(super) forgotten: BTreeSet<RunnerKey>,
 }
 
-/// The machine.
 #[derive(Debug)]
 pub(super) struct Machine {
     pub(super) host: HostId,
@@ -62,7 +64,7 @@ pub(super) struct Machine {
     /// Counts boots and power cuts.
     pub(super) boot: u32,
     pub(super) suspended: u32,
-    pub(super) backlog: Vec<Happening>,
+    pub(super) backlog: Vec<Scheduled>,
     pub(super) clock: Clock,
     pub(super) ahead_ms: i64,
     pub(super) agent: Option<Agent>,
@@ -70,17 +72,17 @@ pub(super) struct Machine {
     pub(super) agent_paused: u32,
     /// The agent has ended for good: the cluster removed this host.
     pub(super) retired: bool,
-    /// A copy of another one, or copied.
+    /// Whether the machine is a clone or has been cloned.
     pub(super) cloned: bool,
-    /// Whose copy it is, if that is found and ended some day.
+    /// The original machine, if this is a clone that will be switched off later.
     pub(super) copy_of: Option<usize>,
-    /// Such a copy, switched off for good.
+    /// Whether this is a clone that has been switched off for good.
     pub(super) scrapped: bool,
     pub(super) power: Power,
     /// After a restore, the last time at which no node could have heard from its agent.
     pub(super) unheard_at: Ns,
     pub(super) disk: Disk,
-    /// Of the disk.
+    /// A backup of the disk, which a fault restores later.
     pub(super) backup: Option<Disk>,
     pub(super) shims: BTreeMap<RunnerKey, Shim>,
 }
@@ -106,7 +108,7 @@ impl Machine {
 }
 
 impl World {
-    /// A machine with this identity; it is switched on a moment later.
+    /// Adds a machine with this host id, and switches it on a moment later.
     pub(super) fn add_machine(&mut self, host: HostId, name: String, plan: HostPlan, disk: Disk) -> usize {
         let after = self.random.between(MS, SECOND);
         self.add_machine_after(host, name, plan, disk, after)
@@ -144,7 +146,7 @@ impl World {
             shims: BTreeMap::new(),
         });
         let machine = self.machines.len() - 1;
-        self.at(self.now + after, What::PowerOn { machine, boot: 0 });
+        self.at(self.now + after, SimEvent::PowerOn { machine, boot: 0 });
         machine
     }
 
@@ -161,7 +163,7 @@ impl World {
         subject.clock = Clock::new(shown, now, subject.plan.ppm);
         let name = subject.name.clone();
         self.note(|| format!("{name} is switched on"));
-        self.at_machine(machine, after, What::AgentStart);
+        self.at_machine(machine, after, SimEvent::AgentStart);
         self.stay_up(machine);
     }
 
@@ -193,16 +195,16 @@ impl World {
             }
         }
         let (boot, after) = (self.machines[machine].boot, self.down_for(lasts));
-        self.at(now + after, What::PowerOn { machine, boot });
+        self.at(now + after, SimEvent::PowerOn { machine, boot });
     }
 
-    pub(super) fn machine_turn(&mut self, machine: usize, what: What) {
+    pub(super) fn machine_turn(&mut self, machine: usize, what: SimEvent) {
         match what {
-            What::AgentStart => self.start_agent(machine),
-            What::Armed(key) => self.armed(machine, &key),
-            What::Exec(key) => self.exec(machine, &key),
-            What::ShimWake(key) => self.wake_shim(machine, &key),
-            What::PowerGoes => self.power_goes(machine),
+            SimEvent::AgentStart => self.start_agent(machine),
+            SimEvent::Armed(key) => self.armed(machine, &key),
+            SimEvent::Exec(key) => self.exec(machine, &key),
+            SimEvent::ShimWake(key) => self.wake_shim(machine, &key),
+            SimEvent::PowerGoes => self.power_goes(machine),
             _ => {}
         }
     }
@@ -254,7 +256,7 @@ impl World {
         self.note(|| format!("the agent of {name} is killed"));
         self.agent_dies(machine);
         let after = self.down_for(lasts);
-        self.at_machine(machine, after, What::AgentStart);
+        self.at_machine(machine, after, SimEvent::AgentStart);
     }
 
     pub(super) fn agent_dies(&mut self, machine: usize) {
@@ -264,7 +266,7 @@ impl World {
         subject.agent_life += 1;
         subject.agent_paused = 0;
         // Drops the paused agent's pending events; those of the machine itself stay.
-        subject.backlog.retain(|happening| matches!(happening.whom, super::world::Whom::Machine { .. }));
+        subject.backlog.retain(|scheduled| matches!(scheduled.whom, super::world::Recipient::Machine { .. }));
     }
 
     pub(super) fn fill_disk(&mut self, machine: usize, on: bool) {
@@ -272,7 +274,7 @@ impl World {
         *full = if on { *full + 1 } else { full.saturating_sub(1) };
     }
 
-    /// P8: a copy of the machine's disk, taken now, comes up beside it some time later.
+    /// A copy of the machine's disk, taken now, comes up beside it some time later (rule P8).
     pub(super) fn clone_machine(&mut self, machine: usize, later: Ns) {
         let original = &mut self.machines[machine];
         if original.retired {
@@ -286,7 +288,7 @@ impl World {
         self.machines[copy].cloned = true;
     }
 
-    /// Everything that was wrong with it is right again.
+    /// Ends every fault on the machine.
     pub(super) fn heal_machine(&mut self, machine: usize) {
         self.scrap_copies(machine);
         if self.machines[machine].scrapped {
@@ -305,9 +307,9 @@ impl World {
         self.heal_shims(machine);
         if !self.machines[machine].powered {
             let boot = self.machines[machine].boot;
-            self.at(self.now + 100 * MS, What::PowerOn { machine, boot });
+            self.at(self.now + 100 * MS, SimEvent::PowerOn { machine, boot });
         } else if self.machines[machine].agent.is_none() {
-            self.at_machine(machine, 100 * MS, What::AgentStart);
+            self.at_machine(machine, 100 * MS, SimEvent::AgentStart);
         }
     }
 

@@ -8,7 +8,7 @@ use clap::{Parser, Subcommand};
 use stratavore_raft::fault::{self, AlteredDigest};
 use stratavore_sim::{command, decisions, fuzz, hunt, million, spending, steady};
 
-/// As in the nodes, whose decisions are measured here.
+/// The same allocator as in the node, because the benchmarks measure the node's code.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -16,7 +16,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[command(
     name = "stratavore-sim",
     version,
-    about = "Plays the product's decisions in a virtual world that is against them, seed by seed",
+    about = "Runs the product's decision logic in a simulated cluster with random faults, seed by seed",
     args_conflicts_with_subcommands = true
 )]
 struct Program {
@@ -28,9 +28,9 @@ struct Program {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Make mistakes on purpose and see which seed notices; for builds with the feature `mutants`.
+    /// Inject deliberate bugs and see which seed detects each; for builds with the feature `mutants`.
     Mutants(hunt::Arguments),
-    /// Give everything that reads bytes of others bytes that nobody would write.
+    /// Feed malformed input to every parser of external data.
     Fuzz(fuzz::command::Arguments),
     /// Two days of steady load, with every table within its bounds at the end.
     Steady(steady::Arguments),

@@ -1,5 +1,6 @@
-//! P21: voter membership. The product decides which change is due. A change is a raft entry that a majority of both the old and the new
-//! voters must have; the simulation checks that, then makes the change immediately.
+//! Voter membership (rule P21 in docs/protocol.md). The product decides which change is due. A change is a
+//! raft entry that a majority of both the old and the new voters must have; the simulation checks that, then
+//! makes the change immediately.
 
 use std::collections::BTreeSet;
 
@@ -8,9 +9,9 @@ use stratavore_node::sans_io::{MemberInfo, Members, MembershipChange};
 
 use super::clock::{MS, SECOND};
 use super::node::{Node, node_id};
-use super::world::{What, World};
+use super::world::{SimEvent, World};
 
-/// As raft: a learner that lags by more entries is not given a vote.
+/// As in the real node, a learner that lags by more entries than this does not become a voter.
 const CAUGHT_UP_LAG: u64 = 100;
 
 pub(super) fn index_of(node: NodeId) -> usize {
@@ -24,14 +25,14 @@ impl World {
     }
 
     /// Makes the registered nodes the members, with as many voters as allowed.
-    pub(super) fn found_members(&mut self) {
+    pub(super) fn reset_members(&mut self) {
         let present = self.registered();
         let voters = present.len() - usize::from(present.len().is_multiple_of(2));
         let members = (0..).zip(present);
         let member =
             |(at, (node, raft_address)): (usize, _)| MemberInfo { node, raft_address, voter: at < voters };
         self.log.members = members.map(member).collect();
-        self.tell_voters();
+        self.publish_voters();
     }
 
     fn registered(&self) -> Vec<(NodeId, String)> {
@@ -77,7 +78,7 @@ impl World {
                 for member in &mut self.log.members {
                     member.voter = voters.contains(&member.node);
                 }
-                self.tell_voters();
+                self.publish_voters();
             }
             MembershipChange::Voters(_) => {}
             MembershipChange::Drop(node) => {
@@ -98,7 +99,7 @@ impl World {
         2 * heard > voters.len()
     }
 
-    fn tell_voters(&mut self) {
+    fn publish_voters(&mut self) {
         let voters: BTreeSet<NodeId> = self.voters().map(node_id).collect();
         for node in &mut self.nodes {
             node.clocks.set_voters(voters.clone());
@@ -113,7 +114,7 @@ impl World {
         }
     }
 
-    /// A node that was registered just now has a machine that starts it.
+    /// Starts the process of each node that these changes have registered.
     pub(super) fn start_joined(&mut self, changes: &stratavore_model::Changes) {
         for (key, _) in changes.row_refs() {
             let RowKey::Node(id) = key else { continue };
@@ -135,8 +136,8 @@ impl World {
                 self.nodes.push(fresh);
             }
             let life = self.nodes[node].life;
-            self.at(self.now + 100 * MS, What::NodeStart { node, life });
-            self.tell_voters();
+            self.at(self.now + 100 * MS, SimEvent::NodeStart { node, life });
+            self.publish_voters();
         }
     }
 }

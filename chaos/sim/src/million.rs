@@ -64,8 +64,8 @@ fn farm() -> Lab {
     lab
 }
 
-/// Every launch needs one kind of host, and is spread. Each has an affinity, too: against its own group, for a group, or
-/// against spot instances.
+/// Gives a launch its constraints: one kind of host, a spread, and an affinity (against its own group, for
+/// another group, or against spot instances).
 fn constrain(spec: &mut RunnerSpec, at: usize, group_per_launch: bool) {
     let one = |text: String| vec![text.parse().expect("a condition")];
     let (group, variant) = if group_per_launch { (at, at) } else { (0, at % PROJECTS) };
@@ -76,7 +76,7 @@ fn constrain(spec: &mut RunnerSpec, at: usize, group_per_launch: bool) {
     };
     match variant % 3 {
         0 if group_per_launch => constraints.forbid = one(format!("group:g{group}")),
-        // A project has more runners than there are hosts.
+        // Only `avoid` is possible here, because a project has more runners than there are hosts.
         0 => constraints.avoid = one(format!("group:g{group}")),
         1 => constraints.prefer = one(format!("group:g{}", group.saturating_sub(PROJECTS))),
         _ => constraints.avoid = one("spot=1".into()),
@@ -85,7 +85,7 @@ fn constrain(spec: &mut RunnerSpec, at: usize, group_per_launch: bool) {
     spec.constraints = Some(Arc::new(constraints));
 }
 
-/// A node keeps these on its disk.
+/// Drops the log and the changes, which a real node keeps on disk, so that they do not count as memory use.
 fn forget(lab: &mut Lab) {
     lab.log.clear();
     lab.changes = Changes::new();

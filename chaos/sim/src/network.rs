@@ -7,15 +7,14 @@ use super::random::Random;
 
 /// A place that messages go from and to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Spot {
+pub(super) enum Endpoint {
     Node(usize),
     Machine(usize),
 }
 
-/// The network.
 #[derive(Debug)]
 pub(super) struct Network {
-    blocked: BTreeMap<(Spot, Spot), u32>,
+    blocked: BTreeMap<(Endpoint, Endpoint), u32>,
     random: Random,
 }
 
@@ -25,13 +24,13 @@ impl Network {
     }
 
     /// Blocks one direction, or takes one block off it.
-    pub(super) fn block(&mut self, from: Spot, to: Spot, on: bool) {
+    pub(super) fn block(&mut self, from: Endpoint, to: Endpoint, on: bool) {
         let count = self.blocked.entry((from, to)).or_insert(0);
         *count = if on { *count + 1 } else { count.saturating_sub(1) };
     }
 
     /// Blocks both directions, or takes one block off each.
-    pub(super) fn cut(&mut self, one: Spot, other: Spot, on: bool) {
+    pub(super) fn cut(&mut self, one: Endpoint, other: Endpoint, on: bool) {
         self.block(one, other, on);
         self.block(other, one, on);
     }
@@ -41,12 +40,12 @@ impl Network {
         self.blocked.clear();
     }
 
-    pub(super) fn is_open(&self, from: Spot, to: Spot) -> bool {
+    pub(super) fn is_open(&self, from: Endpoint, to: Endpoint) -> bool {
         from == to || self.blocked.get(&(from, to)).is_none_or(|count| *count == 0)
     }
 
-    /// Both directions.
-    pub(super) fn is_joined(&self, one: Spot, other: Spot) -> bool {
+    /// Whether messages pass in both directions.
+    pub(super) fn is_connected(&self, one: Endpoint, other: Endpoint) -> bool {
         self.is_open(one, other) && self.is_open(other, one)
     }
 

@@ -1,4 +1,6 @@
-//! A simulated control-plane node: its applied state, its proposals in flight, and its reactions to applied entries.
+//! A simulated control-plane node: its applied state, its proposals in flight (calls), and its reactions to
+//! applied entries. An agent renews its host's lease regularly, and the leader answers with a grant. A mutant
+//! is a bug that the simulation injects on purpose.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -11,25 +13,25 @@ use super::clients::Question;
 use super::clock::{Clock, MS, Ns, SECOND};
 use super::consensus::Proposer;
 use super::leader::Lead;
-use super::network::Spot;
-use super::world::{Happening, What, World};
+use super::network::Endpoint;
+use super::world::{Scheduled, SimEvent, World};
 
 /// As in raft's handle: the time until an outcome is declared unknown, and how long to look for a leader.
 const PROPOSE_TIMEOUT: Ns = 10 * SECOND;
 const LEADER_TIMEOUT: Ns = 5 * SECOND;
 
-/// Until a leader is looked for again.
+/// The pause before a proposal looks for a leader again.
 const ROUTE_RETRY: Ns = 50 * MS;
 
 /// A node's clock reading when the world begins: longer than any code looks back.
 const UP_BEFORE: Ns = 3_600 * SECOND;
 
-/// What a leader asks its followers for.
+/// Why a leader asks its followers to confirm that it leads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ask {
-    /// P7: the term's own first commit.
+    /// To commit the first entry of its term (rule P7 in docs/protocol.md).
     Begin,
-    /// P5: a round for the renewals that are here.
+    /// To answer the waiting lease renewals (rule P5).
     Renewals,
 }
 
@@ -44,8 +46,8 @@ pub(super) enum Done {
         connection: u64,
     },
     Reports,
-    Chore,
-    /// Decided at that moment.
+    LeaderTask,
+    /// A deletion of old data, with the time at which the leader decided on it.
     Trim(Moment),
     Assign,
     /// For the speculative placements that were proposed with a launch.
@@ -59,12 +61,12 @@ pub(super) enum Done {
     },
 }
 
-/// Why there is no outcome.
+/// Why a proposal has no result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Failure {
     /// Nothing was written.
     NotLeader,
-    /// It may have been.
+    /// The entry may or may not have been written.
     Unknown,
 }
 
@@ -76,7 +78,7 @@ struct Call {
     index: Option<u64>,
     /// Another search for a leader is scheduled.
     routing: bool,
-    /// It was stamped before this node led.
+    /// The entry got its timestamp before this node became leader.
     stamped_before: bool,
 }
 
@@ -98,16 +100,15 @@ pub(super) struct Reports {
     pub(super) observations: Vec<v1::Observation>,
 }
 
-/// The node.
 #[derive(Debug)]
 pub(super) struct Node {
     pub(super) up: bool,
     /// It was removed, and will not be started again.
     pub(super) retired: bool,
-    /// Of its process.
+    /// Counts the restarts of its process, so that events for an earlier process are dropped.
     pub(super) life: u32,
     pub(super) paused: u32,
-    pub(super) backlog: Vec<Happening>,
+    pub(super) backlog: Vec<Scheduled>,
     pub(super) clock: Clock,
     pub(super) ahead_ms: i64,
     /// When its wall clock was last set right, or less wrong.
@@ -137,7 +138,7 @@ pub(super) struct Node {
     /// The reports that are currently being proposed, and since when.
     pub(super) reporting: Vec<Reports>,
     pub(super) reporting_since: Ns,
-    /// When its state was last known to be current (P17).
+    /// When its state was last known to be current (rule P17).
     pub(super) fresh_at: Ns,
     pub(super) stale: bool,
     pub(super) resync_at: Ns,
@@ -145,7 +146,7 @@ pub(super) struct Node {
 }
 
 impl Node {
-    /// Number `node` of `of`, with this error of its clock.
+    /// Node number `node` in a cluster of `of` nodes, with a clock rate error of `ppm` parts per million.
     pub(super) fn new(node: usize, of: usize, ppm: i64) -> Self {
         let mut clocks = Clocks::new(node_id(node));
         clocks.set_voters((0..of).map(node_id).collect());
@@ -190,46 +191,46 @@ impl Node {
     }
 }
 
-/// How nodes are numbered.
+/// The id of the node at this index; ids start at 1.
 pub(super) fn node_id(node: usize) -> NodeId {
     NodeId(node as u64 + 1)
 }
 
 impl World {
-    pub(super) fn node_turn(&mut self, node: usize, what: What) {
+    pub(super) fn node_turn(&mut self, node: usize, what: SimEvent) {
         match what {
-            What::Apply(upto) => {
+            SimEvent::Apply(upto) => {
                 self.nodes[node].offered = 0;
                 self.apply_upto(node, upto);
             }
-            What::Forwarded { from, life, call } => self.forwarded(node, from, life, call),
-            What::Repeated(entry) => self.repeated(node, entry),
-            What::NotLeader(call) => {
+            SimEvent::Forwarded { from, life, call } => self.forwarded(node, from, life, call),
+            SimEvent::Repeated(entry) => self.repeated(node, entry),
+            SimEvent::NotLeader(call) => {
                 self.nodes[node].view = None;
                 self.route_later(node, call);
             }
-            What::Committed { call, index } => self.committed(node, call, index),
-            What::CallRoute(call) => {
+            SimEvent::Committed { call, index } => self.committed(node, call, index),
+            SimEvent::CallRoute(call) => {
                 if let Some(call) = self.nodes[node].calls.get_mut(&call) {
                     call.routing = false;
                 }
                 self.route(node, call);
             }
-            What::CallTimeout(call) => self.finish(node, call, Err(Failure::Unknown)),
-            What::Rounded { term, ask, holds } => self.rounded(node, term, ask, holds),
-            What::LeaderLook => self.leader_look(node),
-            What::Place => self.place(node),
-            What::ReportsRetry => self.propose_reporting(node),
-            What::Refused(host, spki) => self.refused(node, host, spki),
-            What::NodePulse => self.node_pulse(node),
-            What::Relayed { from, life, ticket, host, renewal } => {
+            SimEvent::CallTimeout(call) => self.finish(node, call, Err(Failure::Unknown)),
+            SimEvent::RoundDone { term, ask, holds } => self.round_done(node, term, ask, holds),
+            SimEvent::LeaderTick => self.leader_tick(node),
+            SimEvent::Place => self.place(node),
+            SimEvent::ReportsRetry => self.propose_reporting(node),
+            SimEvent::Refused(host, spki) => self.refused(node, host, spki),
+            SimEvent::NodePulse => self.node_pulse(node),
+            SimEvent::Relayed { from, life, ticket, host, renewal } => {
                 self.relayed(node, (from, life, ticket), host, *renewal);
             }
-            What::RelayedAnswer { ticket, word } => self.relayed_answer(node, ticket, *word),
-            What::Up { link, word } => self.hear_agent(node, link, *word),
-            What::NodeLinkGone(link) => self.agent_gone(node, link),
-            What::ClientAsks { client, attempt } => self.client_asks(node, client, attempt),
-            What::ClockLook(lowered) => self.look_at_time(node, lowered),
+            SimEvent::RelayedAnswer { ticket, payload } => self.relayed_answer(node, ticket, *payload),
+            SimEvent::Up { link, payload } => self.receive_from_agent(node, link, *payload),
+            SimEvent::NodeLinkGone(link) => self.agent_gone(node, link),
+            SimEvent::ClientAsks { client, attempt } => self.client_asks(node, client, attempt),
+            SimEvent::CheckReset(lowered) => self.check_reset(node, lowered),
             _ => {}
         }
     }
@@ -252,12 +253,12 @@ impl World {
                 stamped_before,
             },
         );
-        self.at_node(node, PROPOSE_TIMEOUT, What::CallTimeout(call));
+        self.at_node(node, PROPOSE_TIMEOUT, SimEvent::CallTimeout(call));
         self.route(node, call);
     }
 
-    /// Routes to this node if it believes it leads, else to the node it considers the leader. A proposal that names a term is never
-    /// forwarded (P7).
+    /// Routes to this node if it believes it leads, else to the node it considers the leader. A proposal that
+    /// names a term is never forwarded (rule P7).
     fn route(&mut self, node: usize, number: u64) {
         let Some(call) = self.nodes[node].calls.get(&number) else { return };
         let (mut entry, since, stamped_before) = (Rc::clone(&call.entry), call.since, call.stamped_before);
@@ -269,7 +270,7 @@ impl World {
                 }
                 if entry.term.is_some() && self.is_doubled() {
                     let after = self.random.below(PROPOSE_TIMEOUT);
-                    self.at_node(node, after, What::Repeated(Rc::clone(&entry)));
+                    self.at_node(node, after, SimEvent::Repeated(Rc::clone(&entry)));
                 }
                 let life = self.nodes[node].life;
                 self.append(entry, Some(Proposer { node, life, call: number }));
@@ -281,13 +282,13 @@ impl World {
         }
         let view = self.nodes[node].view.filter(|leader| *leader != node);
         if let Some(leader) = view
-            && self.network.is_open(Spot::Node(node), Spot::Node(leader))
+            && self.network.is_open(Endpoint::Node(node), Endpoint::Node(leader))
         {
             let life = self.nodes[node].life;
             for _ in 0..=u32::from(self.is_doubled()) {
                 if !self.is_dropped() {
                     let after = self.delay();
-                    self.at_node(leader, after, What::Forwarded { from: node, life, call: number });
+                    self.at_node(leader, after, SimEvent::Forwarded { from: node, life, call: number });
                 }
             }
             return;
@@ -301,7 +302,7 @@ impl World {
     fn route_later(&mut self, node: usize, number: u64) {
         let call = self.nodes[node].calls.get_mut(&number);
         if call.is_some_and(|call| !std::mem::replace(&mut call.routing, true)) {
-            self.at_node(node, ROUTE_RETRY, What::CallRoute(number));
+            self.at_node(node, ROUTE_RETRY, SimEvent::CallRoute(number));
         }
     }
 
@@ -323,9 +324,9 @@ impl World {
                 self.append(Rc::new(entry), Some(Proposer { node: from, life, call: number }));
             }
             Some(_) => {}
-            None if self.network.is_open(Spot::Node(node), Spot::Node(from)) => {
+            None if self.network.is_open(Endpoint::Node(node), Endpoint::Node(from)) => {
                 let after = self.delay();
-                self.at_node(from, after, What::NotLeader(number));
+                self.at_node(from, after, SimEvent::NotLeader(number));
             }
             None => {}
         }
@@ -360,7 +361,7 @@ impl World {
                 self.hello_done(node, link, host, known, connection, outcome);
             }
             Done::Reports => self.reports_done(node, outcome),
-            Done::Chore => self.chore_done(node, entry, &outcome),
+            Done::LeaderTask => self.task_done(node, entry, &outcome),
             Done::Trim(at) => {
                 let index = outcome.map(|_| self.nodes[node].applied);
                 self.trim_done(node, entry.term, at, index);
@@ -379,12 +380,12 @@ impl World {
         let numbers: Vec<u64> = self.nodes[node].calls.keys().copied().collect();
         for number in numbers {
             if self.nodes[node].calls.get(&number).is_some_and(|call| call.index.is_none()) {
-                self.at_node(node, 20 * MS, What::CallTimeout(number));
+                self.at_node(node, 20 * MS, SimEvent::CallTimeout(number));
             }
         }
     }
 
-    /// What follows from newly applied entries.
+    /// Reacts to newly applied entries: answers proposers, updates agents and plans placements.
     pub(super) fn on_applied(&mut self, node: usize, index: u64, changes: &Changes, jumped: bool) {
         let mut touched = ChangedRunners { index, jumped, ..ChangedRunners::default() };
         for (key, _) in changes.row_refs() {
@@ -411,7 +412,7 @@ impl World {
         }
         self.note(|| format!("node {} dies", node + 1));
         if self.log.leader == Some(node) {
-            // One that is started again does not lead before it is elected again.
+            // A restarted leader has to be elected again.
             self.log.leader = None;
         }
         let subject = &mut self.nodes[node];
@@ -430,7 +431,7 @@ impl World {
         subject.offered = 0;
         let after = self.down_for(lasts);
         let life = self.nodes[node].life;
-        self.at(self.now + after, What::NodeStart { node, life });
+        self.at(self.now + after, SimEvent::NodeStart { node, life });
         self.node_links_die(node);
     }
 
@@ -448,11 +449,11 @@ impl World {
         subject.heard_at = now;
         subject.fresh_at = 0;
         subject.sent_away = false;
-        // P24: rows alone must give the same state.
+        // A state rebuilt from the stored rows alone must be the same (rule P24).
         if rebuilt {
             subject.state = State::from_rows(subject.state.rows().collect::<Vec<_>>());
         }
-        self.at_node(node, 300 * MS, What::NodePulse);
+        self.at_node(node, 300 * MS, SimEvent::NodePulse);
         self.announce(node);
     }
 

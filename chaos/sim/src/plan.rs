@@ -10,22 +10,23 @@ use super::faults::{Fault, FaultKind};
 use super::mutant::Mutant;
 use super::random::Random;
 
-/// Largest error of a clock that P5 and P7 allow, in millionths.
+/// The largest clock rate error that the protocol allows, in parts per million.
 pub(super) const CLOCK_PPM_MAX: i64 = 10_000;
 
 /// The share of fault kinds that happen in one seed: a few together reach deeper than all at once.
 const KINDS_PER_MILLE: u64 = 350;
 
-/// A machine that runs things.
+/// The properties of one host.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct HostPlan {
     pub(super) slots: u32,
-    /// P11: it cannot tie a tree to its shim.
+    /// The host cannot make a runner's processes die with the process that supervises them (rule P11 in
+    /// docs/protocol.md).
     pub(super) weak: bool,
     pub(super) ppm: i64,
 }
 
-/// What one seed plays.
+/// Everything that one seed decides in advance.
 #[derive(Debug, Clone)]
 pub(super) struct Plan {
     pub(super) seed: u64,
@@ -34,21 +35,23 @@ pub(super) struct Plan {
     pub(super) nodes: Vec<i64>,
     pub(super) hosts: Vec<HostPlan>,
     pub(super) lease: LeaseSettings,
-    /// P22: the version at which the cluster was founded.
+    /// The version at which the cluster was founded (rule P22).
     pub(super) version: u32,
     pub(super) faults: Vec<Fault>,
     pub(super) acts: Vec<Act>,
-    /// A mistake that this world makes.
+    /// The deliberate bug to inject, if any.
     pub(super) mutant: Option<Mutant>,
 }
 
 impl Plan {
-    /// The nodes' setting. In one world of three hosts without runners renew as seldom as those of a large cluster.
+    /// The nodes' limit on lease renewals by hosts without runners. For one seed in three it is 0, so that
+    /// those hosts renew as seldom as in a large cluster.
     pub(super) const fn idle_renewals_per_second(&self) -> u32 {
         if self.seed % 3 == 2 { 0 } else { 1000 }
     }
 
-    /// Of `minutes` virtual minutes until everything heals. `only`: no other faults; empty = any.
+    /// A plan with `minutes` virtual minutes of faults. If `only` is not empty, no other kinds of faults
+    /// happen.
     pub(super) fn new(seed: u64, minutes: u64, only: &[FaultKind]) -> Self {
         let mut random = Random::new(seed, "plan");
         let heals_at = minutes * 60 * SECOND;
@@ -80,7 +83,7 @@ fn host(random: &mut Random) -> HostPlan {
     HostPlan { slots, weak: random.chance(80), ppm: clock_error(random) }
 }
 
-/// Short ones mostly, so that holds pass many times in ten minutes; the defaults now and then.
+/// Mostly short leases, so that they expire many times in ten minutes; sometimes the defaults.
 fn lease(random: &mut Random) -> LeaseSettings {
     if random.chance(100) {
         return LeaseSettings::default();

@@ -1,4 +1,6 @@
-//! Machines that shut down cleanly, and machines that keep rebooting.
+//! Simulates machines that shut down cleanly, and machines that keep rebooting. A shim is the small process
+//! that supervises one runner and outlives the agent. A hold is how long a restartable runner may live
+//! without contact with the cluster.
 
 use stratavore_agent::epoch::RunnerKey;
 use stratavore_agent::supervisor::{HaltCause, on_halt};
@@ -6,7 +8,7 @@ use stratavore_agent::supervisor::{HaltCause, on_halt};
 use super::clock::{MS, Ns, SECOND};
 use super::ill::Ill;
 use super::mutant::Mutant;
-use super::world::{What, World};
+use super::world::{SimEvent, World};
 
 /// The time that a machine gives its services at shutdown, before the power goes off.
 const ORDERLY_MAX: Ns = 30 * SECOND;
@@ -17,7 +19,7 @@ const ALONE: Ns = 8 * SECOND;
 /// The shortest time that a machine is up: enough for its agent to be welcomed.
 const UP_MIN: Ns = 6 * SECOND;
 
-/// Boots again and again.
+/// A reboot loop: how long the machine is up and down each time, and when the loop ends.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Loop {
     up: Ns,
@@ -45,18 +47,18 @@ impl World {
         self.stay_up(machine);
     }
 
-    /// How many boots a fault brings.
+    /// When a reboot loop that starts now ends: after about two to six boots.
     pub(super) fn boots_until(&self, drawn: u64) -> Ns {
         let hold = self.plan.lease.hold_ms * MS;
         self.now + (2 + drawn % 5) * (hold * 7 / 12).max(UP_MIN + SECOND)
     }
 
-    /// It has been switched on: whether it stays so.
+    /// Schedules the next power cut of a machine that has just booted, if it is in a reboot loop.
     pub(super) fn stay_up(&mut self, machine: usize) {
         let subject = &mut self.machines[machine];
         match subject.power.looping {
             Some(looping) if self.now < looping.until => {
-                self.at_machine(machine, looping.up, What::PowerGoes)
+                self.at_machine(machine, looping.up, SimEvent::PowerGoes)
             }
             _ => subject.power.looping = None,
         }
@@ -83,16 +85,16 @@ impl World {
         let (name, supervised) = (subject.name.clone(), subject.agent.is_some());
         self.note(|| format!("{name} is shut down"));
         if supervised {
-            self.at_agent(machine, MS, What::Halt);
-            return self.at_machine(machine, ORDERLY_MAX, What::PowerGoes);
+            self.at_agent(machine, MS, SimEvent::Halt);
+            return self.at_machine(machine, ORDERLY_MAX, SimEvent::PowerGoes);
         }
         let keys: Vec<RunnerKey> = self.machines[machine].shims.keys().cloned().collect();
         let reason = self.shutdown().reason();
         keys.iter().for_each(|key| self.stop_shim(machine, key, false, reason));
-        self.at_machine(machine, ALONE, What::PowerGoes);
+        self.at_machine(machine, ALONE, SimEvent::PowerGoes);
     }
 
-    /// What runners end of.
+    /// The cause with which runners end at a shutdown.
     fn shutdown(&self) -> HaltCause {
         if self.is(Mutant::ShutdownIsAWish) { HaltCause::HostStopped } else { HaltCause::HostShutdown }
     }
@@ -102,7 +104,7 @@ impl World {
         self.core(machine, |core, out| on_halt(core, HaltCause::HostShutdown, reason, out));
     }
 
-    /// The agent has nothing left to do.
+    /// Ends the agent process after it has stopped all its runners.
     pub(super) fn finished(&mut self, machine: usize, finish: HaltCause) {
         self.agent_dies(machine);
         if finish == HaltCause::Removed {
@@ -110,7 +112,7 @@ impl World {
             let name = self.machines[machine].name.clone();
             self.note(|| format!("the agent of {name} ends: the host was removed"));
         } else {
-            self.at_machine(machine, SECOND, What::PowerGoes);
+            self.at_machine(machine, SECOND, SimEvent::PowerGoes);
         }
     }
 }

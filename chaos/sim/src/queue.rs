@@ -32,7 +32,6 @@ impl<T> Ord for Due<T> {
     }
 }
 
-/// The queue of a world.
 #[derive(Debug)]
 pub(super) struct Queue<T> {
     due: BinaryHeap<Reverse<Due<T>>>,
@@ -63,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_orders_and_then_the_order_of_pushing() {
+    fn events_are_ordered_by_time_then_by_insertion() {
         let mut queue = Queue::new();
         for (at, what) in [(5, 'c'), (1, 'a'), (5, 'd'), (2, 'b')] {
             queue.push(at, what);

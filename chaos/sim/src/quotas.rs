@@ -6,7 +6,7 @@ use stratavore_model::command::SetQuota;
 use super::founding::PROJECTS;
 use super::world::World;
 
-/// So many launches come right before: more than there is room for.
+/// The number of launches right before the quota falls, so that some runners have to wait.
 const LAUNCHES: u64 = 3;
 
 impl World {

@@ -1,5 +1,6 @@
-//! The generator: splitmix64 seeds xoshiro256**. Every part of a world has its own stream, so that leaving out one fault changes the
-//! rest as little as possible, which shrinking depends on.
+//! The random number generator: xoshiro256**, seeded by splitmix64. Every part of the simulation has its own
+//! stream, so that leaving out one fault changes the rest as little as possible. Minimising a failing case
+//! depends on that.
 
 /// One stream.
 #[derive(Debug, Clone)]
@@ -16,7 +17,7 @@ fn splitmix(state: &mut u64) -> u64 {
 }
 
 impl Random {
-    /// The stream of this name of this seed.
+    /// The stream with this name for this seed.
     pub(crate) fn new(seed: u64, stream: &str) -> Self {
         let name = stream.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
             (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
@@ -38,18 +39,18 @@ impl Random {
         out
     }
 
-    /// Below `bound`, 0 for a bound of 0. The bias is below 2^-32 for the bounds used here.
+    /// A number below `bound`, or 0 for a bound of 0. The bias is below 2^-32 for the bounds used here.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         let wide = u128::from(self.next()) * u128::from(bound);
         u64::try_from(wide >> 64).unwrap_or(0)
     }
 
-    /// From `low` to below `high`.
+    /// A number in `low..high`.
     pub(crate) fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high.saturating_sub(low))
     }
 
-    /// With this probability, in thousandths.
+    /// True with this probability, in thousandths.
     pub(crate) fn chance(&mut self, per_mille: u64) -> bool {
         self.below(1000) < per_mille
     }

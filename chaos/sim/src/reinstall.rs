@@ -7,7 +7,7 @@ use stratavore_model::{Command, HostState, Role};
 use super::clients::Question;
 use super::clock::{Ns, SECOND};
 use super::machine::Disk;
-use super::world::{What, World};
+use super::world::{SimEvent, World};
 
 /// The duration of an installation, and the pause between two attempts to join.
 const INSTALLING: Ns = 10 * SECOND;
@@ -26,10 +26,10 @@ impl World {
         self.power_off(machine, SECOND);
         self.machines[machine].retired = true;
         self.machines[machine].disk = Disk::default();
-        self.at(self.now + INSTALLING, What::JoinAgain(machine));
+        self.at(self.now + INSTALLING, SimEvent::JoinAgain(machine));
     }
 
-    /// Until a machine of that name is there.
+    /// Tries to join the machine again, and repeats until a machine with its name exists.
     pub(super) fn join_again(&mut self, machine: usize) {
         let subject = &self.machines[machine];
         let back = self.machines.iter().any(|other| other.name == subject.name && !other.retired);
@@ -47,6 +47,6 @@ impl World {
             let joiner = Joiner::Host { id: fresh, name, labels: Default::default(), slots };
             self.question(Question::Join(RedeemToken { token: id, secret_sha256: [7; 32], spki, joiner }));
         }
-        self.at(self.now + INSTALLING, What::JoinAgain(machine));
+        self.at(self.now + INSTALLING, SimEvent::JoinAgain(machine));
     }
 }

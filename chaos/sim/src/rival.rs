@@ -1,6 +1,7 @@
-//! P1: a second cluster next to the serving one. An operator has tried out a backup, or let a node that was only cut off continue alone,
-//! so one node's address answers with another history, of a later incarnation. Hosts must stay with their own nodes for as long as those
-//! serve.
+//! Simulates a second cluster (the rival) next to the serving one. An operator has tried out a backup, or let
+//! a node that was only cut off continue alone, so one node's address answers with another history and a
+//! higher incarnation. The incarnation is a number that each restore of the cluster raises. Hosts must stay
+//! with their own nodes for as long as those serve (rule P1 in docs/protocol.md).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,16 +14,16 @@ use stratavore_proto::v1;
 
 use super::clock::{MS, Ns, SECOND};
 use super::mutant::Mutant;
-use super::network::Spot;
-use super::world::{What, World};
+use super::network::Endpoint;
+use super::world::{SimEvent, World};
 
 /// Interval between checks of which cluster serves which host.
 const PULSE: Ns = 250 * MS;
 
-/// For so long at least the node's place is taken.
+/// The minimum time for which the rival replaces the node.
 const TRIED_MIN: Ns = 20 * SECOND;
 
-/// A host that some node of its own could have answered for so long has no reason to leave.
+/// A host must not leave if its own cluster has been able to answer it for this long.
 const SERVED: Ns = 10 * SECOND;
 
 /// A node that has not confirmed its state for longer answers no host.
@@ -39,13 +40,13 @@ pub(super) struct Rival {
 }
 
 impl World {
-    pub(super) fn found_rival(&mut self, node: usize, drawn: u64, lasts: Ns) {
+    pub(super) fn start_rival(&mut self, node: usize, drawn: u64, lasts: Ns) {
         if self.rival.is_some() || self.voters().count() < 3 || !self.nodes[node].up {
             return;
         }
         let (index, mut state) = self.backup(drawn);
-        let n = (self.log.mirror.incarnation() + 1).max(self.watched.incarnation + 1);
-        self.watched.incarnation = n;
+        let n = (self.log.mirror.incarnation() + 1).max(self.checks.incarnation + 1);
+        self.checks.incarnation = n;
         let nonce = std::array::from_fn(|_| self.random.next().to_le_bytes()[0]);
         let raise = RaiseIncarnation { n, nonce, reason: "restore".into() };
         let (at, command) = (Millis(self.wall(0)), Command::RaiseIncarnation(raise));
@@ -62,10 +63,11 @@ impl World {
         self.rival.as_ref().is_some_and(|rival| rival.place == node)
     }
 
-    /// It goes when the node is started again.
+    /// Records which machines their own cluster cannot serve. Removes the rival once the node that it
+    /// replaces has started again.
     pub(super) fn rival_pulse(&mut self) {
         let Some(mut rival) = self.rival.take().filter(|rival| !self.nodes[rival.place].up) else { return };
-        // The nodes of a restore that it has not followed yet are not its own.
+        // After a restore, the cluster counts as a host's own only once the host has followed it.
         let has_own = |machine: usize| self.machines[machine].disk.followed == self.log.mirror.incarnation();
         for machine in
             (0..self.machines.len()).filter(|machine| !(has_own(*machine) && self.is_served(*machine)))
@@ -73,7 +75,7 @@ impl World {
             rival.unserved.insert(machine, self.now);
         }
         self.rival = Some(rival);
-        self.at(self.now + PULSE, What::RivalPulse);
+        self.at(self.now + PULSE, SimEvent::RivalPulse);
     }
 
     pub(super) fn is_served(&self, machine: usize) -> bool {
@@ -82,7 +84,7 @@ impl World {
         awake
             && self.nodes.iter().enumerate().any(|(number, node)| {
                 let answers = node.up && node.paused == 0 && self.now.saturating_sub(node.fresh_at) <= FRESH;
-                answers && self.network.is_joined(Spot::Node(number), Spot::Machine(machine))
+                answers && self.network.is_connected(Endpoint::Node(number), Endpoint::Machine(machine))
             })
     }
 
@@ -96,7 +98,7 @@ impl World {
         if lost || self.is(Mutant::LaterIncarnationWins) { 0 } else { subject.disk.followed }
     }
 
-    /// A host has reached it; whether it stays with its own.
+    /// Handles a host that has dialled the rival, and checks that it does not leave a cluster that serves it.
     pub(super) fn greet_rival(&mut self, machine: usize) {
         let (follows, connection) = (self.follows(machine), self.machines[machine].disk.connection + 1);
         let Some(agent) = &mut self.machines[machine].agent else { return };

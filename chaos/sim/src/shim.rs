@@ -1,5 +1,7 @@
-//! One runner's simulated shim and its process tree. Decisions come from the shim's own sans-I/O logic: countdown, stop sequence and
-//! state.
+//! Simulates a shim and the process tree of its runner. A shim is the small process that supervises one
+//! runner and outlives the agent. It kills the runner at a deadline unless the host's lease is renewed.
+//! Decisions come from the product's own code: `Countdown`, `StopSequence` and `ShimState`. A mutant is a bug
+//! that the simulation injects on purpose.
 
 use stratavore_agent::epoch::RunnerKey;
 use stratavore_agent::sans_io::{Countdown, Outcome, ProcessExit, ShimState, StopAction, StopSequence};
@@ -10,9 +12,9 @@ use stratavore_proto::v1;
 use super::agent::Agent;
 use super::clock::{MS, Ns, SECOND};
 use super::mutant::Mutant;
-use super::world::{What, World};
+use super::world::{SimEvent, World};
 
-/// Why a shim ends its runner by itself.
+/// The end reason of a runner that its shim stops at the deadline.
 const LEASE_EXPIRED: &str = "lease_expired";
 
 /// How far a start has come.
@@ -20,7 +22,7 @@ const LEASE_EXPIRED: &str = "lease_expired";
 pub(super) enum Stage {
     /// The process exists.
     Forked,
-    /// Its deadline is armed (P10).
+    /// Its deadline is armed (rule P10 in docs/protocol.md).
     Armed,
     /// The command was executed.
     Running,
@@ -32,7 +34,7 @@ pub(super) enum Stage {
 #[derive(Debug, Clone, Copy)]
 struct Tree {
     alive: bool,
-    /// By itself, or by a signal that it obeys; true time.
+    /// The true time at which it ends, by itself or because of a signal.
     ends_at: Option<Ns>,
     status: i32,
     ignores_term: bool,
@@ -40,7 +42,6 @@ struct Tree {
     stuck: bool,
 }
 
-/// The shim.
 #[derive(Debug)]
 pub(super) struct Shim {
     countdown: Countdown,
@@ -48,10 +49,10 @@ pub(super) struct Shim {
     state: ShimState,
     pub(super) stage: Stage,
     pub(super) alive: bool,
-    /// SIGSTOP, counted.
+    /// The number of active faults that have sent it SIGSTOP.
     pub(super) stopped: u32,
-    pub(super) mute_since: Option<Ns>,
-    /// The life of the agent that started it.
+    pub(super) unresponsive_since: Option<Ns>,
+    /// Which agent process started it, as a count of the agent's restarts.
     spawner: u32,
     strong: bool,
     tree: Tree,
@@ -75,7 +76,7 @@ impl Shim {
         self.countdown.timer_ns().filter(|_| self.alive)
     }
 
-    /// Answers on its socket.
+    /// Whether the shim answers on its socket.
     pub(super) const fn answers(&self) -> bool {
         self.alive && self.stopped == 0 && matches!(self.stage, Stage::Running | Stage::Ended)
     }
@@ -95,7 +96,7 @@ impl Shim {
         stratavore_agent::supervisor::ShimLease { deadline: Deadline::from_wire(lease.deadline_ns), terms }
     }
 
-    /// KILL to what a dead shim left behind.
+    /// Sends SIGKILL to the processes that a dead shim left behind.
     pub(super) const fn kill_tree(&mut self) {
         self.tree.ends_at = Some(0);
         self.tree.alive = self.tree.alive && self.tree.stuck;
@@ -132,7 +133,7 @@ impl World {
             stage: Stage::Forked,
             alive: true,
             stopped: 0,
-            mute_since: None,
+            unresponsive_since: None,
             spawner: self.machines[machine].agent_life,
             strong: !self.machines[machine].plan.weak,
             tree: Tree { alive: false, ends_at: None, status: 0, ignores_term: false, stuck: false },
@@ -142,17 +143,17 @@ impl World {
         let slow = self.wrong.slow_start > 0;
         let arming = self.random.between(MS, if slow { 2 * SECOND } else { 5 * MS });
         let preparing = self.random.between(MS, if slow { 40 * SECOND } else { 30 * MS });
-        self.at_machine(machine, arming, What::Armed(key.clone()));
-        self.at_machine(machine, arming + preparing, What::Exec(key.clone()));
+        self.at_machine(machine, arming, SimEvent::Armed(key.clone()));
+        self.at_machine(machine, arming + preparing, SimEvent::Exec(key.clone()));
     }
 
-    /// P10: the deadline is armed before the command is forked.
+    /// The deadline is armed before the command is forked (rule P10).
     pub(super) fn armed(&mut self, machine: usize, key: &RunnerKey) {
         let now_ns = self.machines[machine].boottime_ns(self.now);
         let Some(shim) = self.shim(machine, key).filter(|shim| shim.alive) else { return };
         if shim.countdown.is_over(now_ns) {
             let cause = "the deadline of its lease passed before the command could start".to_owned();
-            self.tell(machine, key, RunnerEvent::StartDeferred { cause });
+            self.notify_agent(machine, key, RunnerEvent::StartDeferred { cause });
             self.machines[machine].shims.remove(key);
             return;
         }
@@ -160,14 +161,14 @@ impl World {
         self.schedule_wake(machine, key);
     }
 
-    /// P10: between fork and exec it looks again.
+    /// Executes the command, unless the deadline has passed since the fork (rule P10).
     pub(super) fn exec(&mut self, machine: usize, key: &RunnerKey) {
         let now_ns = self.machines[machine].boottime_ns(self.now);
         let wall = self.wall(self.machines[machine].ahead_ms);
         let (boot, fence) = (self.machines[machine].boot_id(machine), self.machines[machine].plan.weak);
         let tree = self.drawn_tree();
         if self.is(Mutant::LateStart) {
-            self.lease_anew(machine, key);
+            self.refresh_deadline(machine, key);
         }
         let Some(shim) = self.shim(machine, key) else { return };
         if !shim.alive || shim.stage != Stage::Armed {
@@ -180,7 +181,7 @@ impl World {
             shim.alive = false;
             let report = shim.report();
             self.record(machine, key, &report);
-            return self.tell(machine, key, RunnerEvent::Observed(report));
+            return self.notify_agent(machine, key, RunnerEvent::Observed(report));
         }
         shim.stage = Stage::Running;
         shim.tree = tree;
@@ -199,8 +200,8 @@ impl World {
         if let Some(agent) = subject.agent.as_mut().filter(|_| started_it) {
             agent.attached.insert(key.clone());
         }
-        self.tell(machine, key, RunnerEvent::Observed(report));
-        self.tell(machine, key, RunnerEvent::LeaseReported(Some(held)));
+        self.notify_agent(machine, key, RunnerEvent::Observed(report));
+        self.notify_agent(machine, key, RunnerEvent::LeaseReported(Some(held)));
         self.schedule_wake(machine, key);
     }
 
@@ -215,12 +216,12 @@ impl World {
         Tree { alive: true, ends_at, status: code << 8, ignores_term: self.random.chance(200), stuck }
     }
 
-    /// Everything that is due for a shim; then when it has to be looked at again.
+    /// Does everything that is due for a shim, and schedules its next wake-up.
     pub(super) fn wake_shim(&mut self, machine: usize, key: &RunnerKey) {
         let (now, now_ns) = (self.now, self.machines[machine].boottime_ns(self.now));
         let Some(shim) = self.shim(machine, key) else { return };
         shim.wakes_at = Ns::MAX;
-        // P11: the kernel's timer, on a stopped process too.
+        // The kernel's timer kills the shim even while it is stopped (rule P11).
         if shim.timer_ns().is_some_and(|timer_ns| timer_ns <= now_ns) {
             return self.shim_dies(machine, key, "its deadline has come");
         }
@@ -244,7 +245,7 @@ impl World {
         }
         let Some(shim) = self.shim(machine, key).filter(|shim| shim.stage == Stage::Running) else { return };
         if let Some(step) = shim.stop_sequence.tick(now_ns / MS) {
-            self.climb(machine, key, step);
+            self.apply_stop_action(machine, key, step);
         }
     }
 
@@ -256,27 +257,28 @@ impl World {
         let Some(shim) = subject.shims.get_mut(key).filter(|shim| shim.stage == Stage::Running) else {
             return;
         };
-        // The first reason stays.
+        // A runner that is already stopping keeps its first reason, so it does not count as lost to the
+        // machine.
         if by_machine && shim.report().state() != v1::RunnerState::Stopping {
             self.taken.note(key, now);
         }
         let step = shim.stop_sequence.stop(now_ns / MS, force);
         shim.state.stopping(reason);
         let report = shim.report();
-        self.tell(machine, key, RunnerEvent::Observed(report));
+        self.notify_agent(machine, key, RunnerEvent::Observed(report));
         if let Some(step) = step {
-            self.climb(machine, key, step);
+            self.apply_stop_action(machine, key, step);
         }
         self.schedule_wake(machine, key);
     }
 
-    fn climb(&mut self, machine: usize, key: &RunnerKey, step: StopAction) {
-        let (now, is_subject_to) = (self.now, self.random.chance(500));
+    fn apply_stop_action(&mut self, machine: usize, key: &RunnerKey, step: StopAction) {
+        let (now, obeys_interrupt) = (self.now, self.random.chance(500));
         let Some(shim) = self.shim(machine, key) else { return };
         let tree = &mut shim.tree;
         let soon = now + 40 * MS;
         match step {
-            StopAction::Interrupt if is_subject_to => {
+            StopAction::Interrupt if obeys_interrupt => {
                 tree.ends_at = Some(tree.ends_at.unwrap_or(soon).min(soon))
             }
             StopAction::Interrupt => {}
@@ -314,7 +316,7 @@ impl World {
             );
         }
         self.record(machine, key, &report);
-        self.tell(machine, key, RunnerEvent::Observed(report));
+        self.notify_agent(machine, key, RunnerEvent::Observed(report));
     }
 
     fn is_wanted(&self, key: &RunnerKey) -> bool {
@@ -329,7 +331,7 @@ impl World {
             })
     }
 
-    /// The end is on disk.
+    /// Writes the runner's end to its directory.
     pub(super) fn record(&mut self, machine: usize, key: &RunnerKey, report: &v1::Observation) {
         if let Some(dir) = self.machines[machine].disk.dirs.get_mut(key) {
             dir.record.get_or_insert_with(|| report.clone());
@@ -338,14 +340,14 @@ impl World {
         self.note(|| format!("{key} has ended on {name}: {}", report.reason));
     }
 
-    /// P11: its death takes the tree along, where the host can do that.
+    /// Kills the shim. Its process tree dies with it, if the host supports that (rule P11).
     pub(super) fn shim_dies(&mut self, machine: usize, key: &RunnerKey, why: &str) {
         let name = self.machines[machine].name.clone();
         let silent = self.is(Mutant::SilentShimDeath);
         let now = self.now;
         let Some(shim) = self.machines[machine].shims.get_mut(key).filter(|shim| shim.alive) else { return };
         shim.alive = false;
-        shim.mute_since = None;
+        shim.unresponsive_since = None;
         if shim.tree.alive && shim.report().state() != v1::RunnerState::Stopping {
             self.taken.note(key, now);
         }
@@ -359,13 +361,13 @@ impl World {
         }
         self.note(|| format!("the shim of {key} on {name} dies: {why}"));
         if !silent {
-            self.at_agent(machine, 5 * MS, What::Readopt(key.clone()));
+            self.at_agent(machine, 5 * MS, SimEvent::Readopt(key.clone()));
         }
         self.schedule_wake(machine, key);
     }
 
     /// Used only by mutants: sets a deadline as if a grant had just arrived.
-    pub(super) fn lease_anew(&mut self, machine: usize, key: &RunnerKey) {
+    pub(super) fn refresh_deadline(&mut self, machine: usize, key: &RunnerKey) {
         let now_ns = self.machines[machine].boottime_ns(self.now);
         let Some(shim) = self.shim(machine, key) else { return };
         let lease = shim.countdown.lease();
@@ -453,23 +455,23 @@ impl World {
             return;
         };
         shim.wakes_at = wake;
-        self.at_machine(machine, wake - now, What::ShimWake(key.clone()));
+        self.at_machine(machine, wake - now, SimEvent::ShimWake(key.clone()));
     }
 
-    /// The agent hears of it, if it follows this shim.
-    pub(super) fn tell(&mut self, machine: usize, key: &RunnerKey, event: RunnerEvent) {
+    /// Sends the event to the agent, if the agent is connected to this shim.
+    pub(super) fn notify_agent(&mut self, machine: usize, key: &RunnerKey, event: RunnerEvent) {
         let after = self.random.between(MS / 10, 2 * MS);
         let subject = &mut self.machines[machine];
         let started_it = subject.shims.get(key).is_some_and(|shim| shim.spawner == subject.agent_life);
         let follows = |agent: &&mut Agent| started_it || agent.attached.contains(key);
         let at = subject.agent.as_mut().filter(follows).map(|agent| {
             // In order per runner, as the task that follows the runner reports them.
-            let last = agent.told_at.entry(key.clone()).or_insert(0);
+            let last = agent.last_event_at.entry(key.clone()).or_insert(0);
             *last = (*last + 1).max(self.now + after);
             *last
         });
         if let Some(at) = at {
-            self.at_agent(machine, at - self.now, What::Told(key.clone(), Box::new(event)));
+            self.at_agent(machine, at - self.now, SimEvent::FromShim(key.clone(), Box::new(event)));
         }
     }
 }

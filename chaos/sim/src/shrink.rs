@@ -4,13 +4,13 @@ use std::time::{Duration, Instant};
 
 use super::{Case, Outcome, play};
 
-/// Runs the case and every smaller one that still breaks the same rule, for at most `max_wait`; returns the smallest, with its outcome.
-/// `said` is called at every step.
-pub fn shrink(case: &Case, max_wait: Duration, said: &mut dyn FnMut(&str)) -> (Case, Outcome) {
+/// Runs the case and every smaller one that still breaks the same rule, for at most `max_wait`; returns the
+/// smallest, with its outcome. `on_progress` is called at every step.
+pub fn shrink(case: &Case, max_wait: Duration, on_progress: &mut dyn FnMut(&str)) -> (Case, Outcome) {
     let began = Instant::now();
     let mut best = (case.clone(), play(case, true));
     let Some(rule) = best.1.broken.as_ref().map(|broken| broken.rule) else { return best };
-    cut_behind_the_end(&mut best);
+    drop_after_failure(&mut best);
     let mut parts = 2;
     while began.elapsed() < max_wait {
         let all: Vec<usize> = (0..best.0.length()).filter(|at| !best.0.without.contains(at)).collect();
@@ -28,9 +28,9 @@ pub fn shrink(case: &Case, max_wait: Duration, said: &mut dyn FnMut(&str)) -> (C
         match smaller {
             Some(smaller) => {
                 let left = all.len() - size.min(all.len());
-                said(&format!("{left} faults and acts are left"));
+                on_progress(&format!("{left} faults and acts are left"));
                 best = smaller;
-                cut_behind_the_end(&mut best);
+                drop_after_failure(&mut best);
                 parts = parts.saturating_sub(1).max(2);
             }
             None if size == 1 => break,
@@ -40,8 +40,8 @@ pub fn shrink(case: &Case, max_wait: Duration, said: &mut dyn FnMut(&str)) -> (C
     best
 }
 
-/// Events scheduled after the end of a world do not affect it.
-fn cut_behind_the_end((case, outcome): &mut (Case, Outcome)) {
+/// Leaves out the faults and actions that begin after the failure, since they cannot affect it.
+fn drop_after_failure((case, outcome): &mut (Case, Outcome)) {
     if let Some(broken) = &outcome.broken {
         let later = case.begins_after(broken.at);
         case.without.extend(later);

@@ -1,4 +1,5 @@
-//! P4: what a node stamps while it leads, and what it does when its clock is off the voters' median.
+//! Simulates the timestamps that a leader puts on entries, and its handover when its clock is far from the
+//! voters' median (rule P4 in docs/protocol.md).
 
 use std::time::Duration;
 
@@ -7,11 +8,11 @@ use stratavore_node::sans_io::is_off;
 
 use super::clock::{Ns, SECOND};
 use super::mutant::Mutant;
-use super::network::Spot;
+use super::network::Endpoint;
 use super::node::node_id;
 use super::world::World;
 
-/// As the node: between two questions for the voters' clocks.
+/// How often a node samples the voters' clocks.
 const PERIOD: Ns = 5 * SECOND;
 
 impl World {
@@ -55,7 +56,10 @@ impl World {
         for other in 0..self.nodes.len() {
             let there = &self.nodes[other];
             let answers = there.up && there.paused == 0;
-            if other != node && answers && self.network.is_joined(Spot::Node(node), Spot::Node(other)) {
+            if other != node
+                && answers
+                && self.network.is_connected(Endpoint::Node(node), Endpoint::Node(other))
+            {
                 let wall = self.wall_of_node(other);
                 self.nodes[node].clocks.record_sample(node_id(other), wall, instant);
             }

@@ -1,7 +1,9 @@
-//! `stratavore-sim steady`: days of steady load in virtual time, and every table within its bounds (P25, P26).
+//! `stratavore-sim steady`: runs days of steady load in virtual time, and checks that every table of the
+//! state stays within its size limit (rules P25, P26 in docs/protocol.md).
 //!
-//! Covers only what a leader applies, places and trims, using the product's own decisions. There are no connections, no processes and no
-//! faults except a wrong clock that an operator resets, so two days take seconds.
+//! Covers only what a leader applies, places and deletes (trims), using the product's own decisions. There
+//! are no connections, no processes and no faults except a wrong clock that an operator resets, so two days
+//! take seconds.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -21,7 +23,7 @@ use super::Mutant;
 use super::decisions::lab::{Lab, admin};
 use super::hunt::{check_build, mutant};
 
-/// Of people and of their programs, a second: four launches, as many ends, and other changes.
+/// Requests per second: four launches, four kills, and other changes.
 const REQUESTS: u64 = 16;
 
 const HOSTS: usize = 4;
@@ -29,22 +31,22 @@ const SLOTS: u32 = 200;
 const PROJECTS: [&str; 4] = ["api", "docs", "shop", "web"];
 const QUOTA: u32 = 100;
 
-/// How long a runner lives.
+/// Running runners per project; beyond that, the oldest is killed.
 const LIVES: usize = 25;
 
-/// As a node keeps them by default.
+/// A node's default event retention.
 const EVENTS: EventRetention = EventRetention { age_ms: 7 * DAY_MS, count: 1_000_000, bytes: 1 << 30 };
 const SEGMENT_EVENTS: u64 = 1024;
 
 /// By how much the leader's clock is ahead while it is wrong.
 const AHEAD_MS: u64 = 3 * DAY_MS;
 
-/// Trims in a row that are far more than any backlog needs.
+/// The limit on consecutive trims, far more than any backlog needs.
 const TRIMS_MAX: u32 = 1000;
 
 const HOUR: u64 = 3600;
 
-/// A part of the time.
+/// One phase of a run.
 #[derive(Debug, Clone, Copy)]
 pub enum Span {
     Load {
@@ -60,7 +62,7 @@ pub enum Span {
     },
 }
 
-/// What the tests play: twice as many requests as one trim forgets grow old all at once.
+/// The run that the tests use. During its rest, twice as many request ids expire as one trim deletes.
 pub const SHORT: &[Span] = &[
     Span::Load { seconds: 1200 },
     Span::WrongClock { seconds: 60 },
@@ -68,25 +70,26 @@ pub const SHORT: &[Span] = &[
     Span::Load { seconds: 600 },
 ];
 
-/// Two days, in which more requests come than are remembered. An hour of a wrong clock makes a day's requests old.
+/// Two days, with more requests than the cluster remembers. An hour with a wrong clock makes a day's request
+/// ids expire.
 pub const WHOLE: &[Span] = &[
     Span::Load { seconds: 26 * HOUR },
     Span::WrongClock { seconds: HOUR + 600 },
     Span::Load { seconds: 21 * HOUR },
 ];
 
-/// What the command was given.
+/// The command-line arguments.
 #[derive(Debug, Args)]
 pub struct Arguments {
-    /// Play what the tests play: minutes of load around a day of rest.
+    /// Run what the tests run: minutes of load around a day of rest.
     #[arg(long)]
     short: bool,
-    /// Make this mistake on purpose: MUTANTS.md. Needs a build with the feature `mutants`.
+    /// Inject this deliberate bug (see MUTANTS.md). Needs a build with the feature `mutants`.
     #[arg(long, value_name = "ID", value_parser = mutant)]
     mutant: Option<Mutant>,
 }
 
-/// What became of it.
+/// The result of a run.
 #[derive(Debug, Clone)]
 pub struct Played {
     pub hours: f64,
@@ -96,10 +99,11 @@ pub struct Played {
     pub rows: BTreeMap<Table, (usize, usize)>,
 }
 
-/// Runs the command; whether everything held.
+/// Runs the command and returns whether every check passed.
 ///
 /// # Errors
-/// When this build makes no mistakes, and one is asked for.
+///
+/// When a mutant is asked for and this build cannot inject it.
 pub fn run(arguments: &Arguments) -> anyhow::Result<bool> {
     if arguments.mutant.is_some() {
         check_build()?;
@@ -122,10 +126,11 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<bool> {
     Ok(outcome.is_ok())
 }
 
-/// Plays the spans, one after the other.
+/// Runs the phases in order.
 ///
 /// # Errors
-/// What does not hold, in words.
+///
+/// A description of the check that failed.
 pub fn play(spans: &[Span], mutant: Option<Mutant>) -> Result<Played, String> {
     let mut steady = Steady::new(mutant);
     for span in spans {
@@ -211,7 +216,7 @@ impl Steady {
             if second.is_multiple_of(Trimming::CHECK_INTERVAL.as_secs()) {
                 self.trim()?;
             }
-            // A node writes them down.
+            // A real node keeps the log and the changes on disk; dropping them saves memory.
             self.lab.log.clear();
             drop(self.lab.changes.take());
             self.lab.state.flush_digest();
@@ -219,7 +224,8 @@ impl Steady {
         Ok(())
     }
 
-    /// Somebody asks, by a right clock; as the command line does, by the cluster's time if that refuses it.
+    /// Makes a user's request with a correct clock. If it is refused for its time, retries with the cluster's
+    /// time, as the command line does.
     fn ask(&mut self, command: Command) -> Result<Reply, String> {
         self.requests += 1;
         let (request_id, at) = (Some(self.lab.v7(self.ahead_ms)), self.lab.now);
@@ -231,14 +237,14 @@ impl Steady {
         let after = self.passed.as_secs_f64() / HOUR as f64;
         let name = entry.command.name();
         let refused = |rejected| format!("{name} is refused after {after:.1} hours: {rejected}");
-        let told =
+        let cluster_time =
             cluster_time_from_refusal(&requests::refused(rejected.clone())).filter(|_| self.ahead_ms > 0);
-        let Some(cluster_ms) = told else { return Err(refused(rejected)) };
+        let Some(cluster_ms) = cluster_time else { return Err(refused(rejected)) };
         let request_id = Some(self.lab.v7(at.since(Millis(cluster_ms))));
         self.lab.apply_entry(&Entry { request_id, ..entry }).reply.into_result().map_err(refused)
     }
 
-    /// With its placement, as the leader proposes it.
+    /// Launches a runner together with its placement, as the leader does.
     fn launch(&mut self) -> Result<(), String> {
         let project = PROJECTS[self.launches % PROJECTS.len()];
         self.launches += 1;
@@ -267,7 +273,7 @@ impl Steady {
         self.ask(Command::Kill(Kill { selector, force: false })).map(drop)
     }
 
-    /// Something else.
+    /// Makes some other change: cordons or uncordons a host, or sets a quota.
     fn change(&mut self) -> Result<(), String> {
         let number = self.requests;
         let command = if number.is_multiple_of(2) {
@@ -290,16 +296,16 @@ impl Steady {
             .map_err(|rejected| format!("{name} cannot log in: {rejected}"))
     }
 
-    /// What hosts have to say, in one batch of their gateway.
+    /// Applies the hosts' reports of started and killed runners, as one batch.
     fn report(&mut self) {
         let (started, ended) = (std::mem::take(&mut self.placed), std::mem::take(&mut self.killed));
-        let mut said: BTreeMap<HostId, Vec<_>> = BTreeMap::new();
+        let mut output: BTreeMap<HostId, Vec<_>> = BTreeMap::new();
         for (starts, rev, state) in
             [(&started, 1, RunnerState::Running), (&ended, 5, RunnerState::Terminated)]
         {
             for start in starts {
                 let observed = self.lab.observed(start.runner, start.epoch, rev, state);
-                said.entry(start.host).or_default().push(observed);
+                output.entry(start.host).or_default().push(observed);
             }
         }
         self.running.extend(started);
@@ -308,16 +314,16 @@ impl Steady {
             let command = Command::Report(self.lab.report_command(host, observations));
             Entry { actor: Actor::Host(host), request_id: None, at, term: None, command }
         };
-        let parts = said.into_iter().map(part).collect();
+        let parts = output.into_iter().map(part).collect();
         let command = Command::Batch(parts);
         self.lab.apply_entry(&Entry { actor: Actor::System, request_id: None, at, term: None, command });
     }
 
-    /// As the leader's loop.
+    /// Trims until nothing is due, as the leader's loop does.
     fn trim(&mut self) -> Result<(), String> {
         for _ in 0..TRIMS_MAX {
             let index = self.lab.index;
-            if !self.trimming.is_due(self.passed, index, &self.lab.state) || self.is_put_off(index) {
+            if !self.trimming.is_due(self.passed, index, &self.lab.state) || self.is_postponed(index) {
                 return Ok(());
             }
             let trim = Trim { elapsed_ms: self.trimming.elapsed_ms(self.passed), events: EVENTS };
@@ -330,8 +336,8 @@ impl Steady {
         Err(format!("{TRIMS_MAX} trims in a row leave something over its bounds"))
     }
 
-    /// Only of a mistaken leader.
-    fn is_put_off(&self, index: u64) -> bool {
+    /// Whether the deliberate bug `TrimByTheHour` postpones this trim.
+    fn is_postponed(&self, index: u64) -> bool {
         let (when, at) = self.trimmed;
         self.mutant == Some(Mutant::TrimByTheHour)
             && at > 0
@@ -339,7 +345,8 @@ impl Steady {
             && self.passed - when < Duration::from_secs(HOUR)
     }
 
-    /// P4, P25: while the time is wrong everybody is heard, its reset passes, and nothing that it made old is done again.
+    /// Runs load while the leader's clock is wrong, then resets the time. Every request must be served, the
+    /// reset must succeed, and an earlier request must not take effect again (rules P4, P25).
     fn load_by_wrong_clock(&mut self, seconds: u64) -> Result<(), String> {
         let (asked, project) = (self.lab.v7(0), PROJECTS[0]);
         let Ok(Reply::Launched { runners: first, .. }) = self.lab.launch_with_request(project, asked) else {
@@ -375,7 +382,7 @@ impl Steady {
         if let Some((table, (count, most))) = rows.iter().find(|(_, (count, most))| count > most) {
             return Err(format!("{table:?} has {count} rows, and may have {most}"));
         }
-        // Trimmed by the hour at the latest.
+        // Expired request ids are trimmed at least once an hour.
         let oldest = state.oldest_dedup().map_or(0, |row| state.now().since(row.sort_time()));
         if oldest > WINDOW_MS + 2 * HOUR * 1000 {
             return Err(format!("a request of {} hours ago is remembered", oldest / HOUR / 1000));
@@ -384,9 +391,10 @@ impl Steady {
         Ok(Played { hours, requests: self.requests, entries: self.lab.index, rows })
     }
 
-    /// The most rows that a table may have after any length of time. What is not forgotten grows with people and machines.
+    /// The most rows that a table may have after any length of time. Tables that are never trimmed grow with
+    /// the number of users and machines.
     fn most(&self, table: Table) -> usize {
-        // Each came with a token, which is listed for a day.
+        // One user joins each minute with a token, which stays in the state for a day.
         let day = 26 * 60 + HOSTS;
         match table {
             Table::Cluster | Table::Clock | Table::History | Table::Node => 1,
@@ -397,7 +405,7 @@ impl Steady {
             Table::User => 1 + self.logins,
             Table::Key => 2 + HOSTS + self.logins,
             Table::Token => day.min(HOSTS + self.logins),
-            // A tenth more is worth a trim, and some come before that.
+            // A trim is due at a tenth over the limit, and some more runners end before it happens.
             Table::Runner => ENDED_KEPT + ENDED_KEPT / 8 + self.lab.state.live_runners(),
             Table::Dedup => WINDOW_ROWS + WINDOW_ROWS / 100,
             Table::Segment => usize::try_from(EVENTS.count / SEGMENT_EVENTS * 11 / 10).unwrap_or(0),
@@ -411,7 +419,7 @@ mod tests {
 
     #[test]
     fn a_trim_that_leaves_much_behind_is_noticed() {
-        let said = play(SHORT, Some(Mutant::TrimByTheHour)).unwrap_err();
-        assert!(said.contains("hours ago is remembered"), "{said}");
+        let output = play(SHORT, Some(Mutant::TrimByTheHour)).unwrap_err();
+        assert!(output.contains("hours ago is remembered"), "{output}");
     }
 }

@@ -1,28 +1,29 @@
 //! The log of what happened, in the product's terms, and a digest of all of it: the same seed must always give the same digest.
 
-/// Lines kept of a story: the last ones before the end say most.
+/// The number of lines kept; the last ones before a failure matter most.
 const LINES_MAX: usize = 400;
 
-/// The story of one seed.
+/// The event log of one seed.
 #[derive(Debug)]
 pub(super) struct Story {
-    told: bool,
+    keep_log: bool,
     lines: std::collections::VecDeque<String>,
     digest: u64,
 }
 
 impl Story {
-    /// `told`: keep the lines, which cost more than the events that they describe; the digest is always kept.
-    pub(super) const fn new(told: bool) -> Self {
-        Self { told, lines: std::collections::VecDeque::new(), digest: 0xcbf2_9ce4_8422_2325 }
+    /// `keep_log` says whether to keep the lines, which cost more than the events that they describe. The
+    /// digest is always kept.
+    pub(super) const fn new(keep_log: bool) -> Self {
+        Self { keep_log, lines: std::collections::VecDeque::new(), digest: 0xcbf2_9ce4_8422_2325 }
     }
 
-    pub(super) const fn is_told(&self) -> bool {
-        self.told
+    pub(super) const fn is_recording(&self) -> bool {
+        self.keep_log
     }
 
     pub(super) fn note(&mut self, line: impl FnOnce() -> String) {
-        if self.told {
+        if self.keep_log {
             if self.lines.len() == LINES_MAX {
                 self.lines.pop_front();
             }

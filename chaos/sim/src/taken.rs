@@ -1,5 +1,6 @@
-//! Tracks epochs lost to machine failures: those whose processes neither their command nor a person ended. Only the machines know this,
-//! and the cluster's conclusions from their reports are compared with it.
+//! Tracks the starts (epochs) of runners that were lost to machine failures: those whose processes neither
+//! their command nor a person ended. Only the simulated machines know this; the checks compare it with what
+//! the cluster concludes from their reports.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,7 @@ use stratavore_model::{Epoch, RunnerId};
 
 use super::clock::Ns;
 
-/// Since when, by epoch.
+/// When each such epoch was lost.
 #[derive(Debug, Default)]
 pub(super) struct Taken(BTreeMap<(RunnerId, Epoch), Ns>);
 
@@ -19,7 +20,7 @@ pub(super) fn named(key: &RunnerKey) -> Option<(RunnerId, Epoch)> {
 }
 
 impl Taken {
-    /// The first time counts.
+    /// Records the loss of an epoch, unless it is already recorded.
     pub(super) fn note(&mut self, key: &RunnerKey, now: Ns) {
         if let Some(named) = named(key) {
             self.0.entry(named).or_insert(now);

@@ -1,21 +1,21 @@
-//! The totals over all seeds, and the summary page: what was tried, against what, the results, and what held.
+//! The totals over all seeds of a run, and the summary that is printed from them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Outcome;
 use super::forgotten::FORGOTTEN;
-use super::invariants::ASKED;
+use super::invariants::CHECKED_RULES;
 
 const HOUR_NS: f64 = 3.6e12;
 
-/// Failing seeds that are named; more say nothing new.
+/// The most failing seeds that the summary lists.
 const FAILURES_SHOWN: usize = 20;
 
-/// Columns of the page.
+/// The width of the summary, in columns.
 const WIDTH: usize = 110;
 
-/// Kinds of events whose number says how far the faults reached.
-const TOLD: [&str; 9] = [
+/// The kinds of events that the summary counts, because they show how much effect the faults had.
+const COUNTED_EVENTS: [&str; 9] = [
     "runner.placed",
     "runner.lost",
     "runner.fenced",
@@ -43,7 +43,7 @@ pub(super) struct Total {
     pub(super) failed: BTreeMap<u64, String>,
 }
 
-/// How it was played.
+/// The length of each seed, and the resources that the run used.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Effort {
     pub(super) minutes: u64,
@@ -54,7 +54,7 @@ pub(super) struct Effort {
 }
 
 impl Total {
-    /// Of the seeds `from..to`.
+    /// Empty totals for the seeds `from..to`.
     pub(super) fn new(from: u64, to: u64) -> Self {
         Self { next: from, to, ..Self::default() }
     }
@@ -69,7 +69,7 @@ impl Total {
         })
     }
 
-    /// What became of a seed; what is broken, if something is.
+    /// Adds a seed's outcome, and returns its failure if it has one.
     pub(super) fn add(&mut self, seed: u64, outcome: &Outcome) -> Option<&str> {
         self.under_way.remove(&seed);
         self.played += 1;
@@ -96,7 +96,7 @@ impl Total {
         )
     }
 
-    /// The page.
+    /// The summary.
     pub(super) fn page(&self, (from, to): (u64, u64), effort: Effort) -> String {
         let Effort { minutes, cores, took_s, cpu_s } = effort;
         let failed = self.failed.len();
@@ -113,10 +113,10 @@ impl Total {
         let faults: u64 = self.faults.values().sum();
         lines.extend(listed("faults", format!("{faults} faults"), &self.faults, self.faults.keys()));
         let happened = format!("{} committed entries, {} commands started", self.entries, self.starts);
-        lines.extend(listed("happened", happened, &self.tally, TOLD.iter()));
+        lines.extend(listed("happened", happened, &self.tally, COUNTED_EVENTS.iter()));
         if failed == 0 {
             lines.push("held        in every seed, whatever went wrong:".into());
-            lines.extend(ASKED.iter().map(|(rule, what)| format!("  {rule:<10}{what}")));
+            lines.extend(CHECKED_RULES.iter().map(|(rule, what)| format!("  {rule:<10}{what}")));
         }
         let broken = self.failed.iter().take(FAILURES_SHOWN);
         lines.extend(broken.map(|(seed, what)| format!("FAILED      seed {seed}  {what}")));
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_interrupted_run_says_where_to_go_on() {
+    fn progress_names_the_seed_to_resume_from() {
         let mut total = Total::new(5, 8);
         assert_eq!(
             [total.take(), total.take(), total.take(), total.take()],

@@ -1,4 +1,5 @@
-//! A case in a file, to be played again: what was left out of which seed, and the digest of what happened then.
+//! Saves a simulation case to a file for replay: its seed, the faults and actions that were left out, and a
+//! digest of what happened.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -78,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_trace_comes_back_and_others_are_refused_with_the_way_out() {
+    fn a_trace_round_trips_and_other_files_are_refused() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("t.json");
         let (only, without) = (vec![FaultKind::Drop], BTreeSet::from([1, 5]));

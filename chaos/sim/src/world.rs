@@ -1,7 +1,9 @@
-//! The world of one seed: everything in it, the queue of future events, and their targets.
+//! The simulated cluster of one seed (a world): its nodes, machines and network, and the queue of future
+//! events.
 //!
-//! Events for a paused process wait until it resumes; events for a process that has died are dropped. Nothing here decides for the
-//! product: decisions come from its own sans-I/O logic.
+//! Events for a paused process wait until it resumes; events for a process that has died are dropped. Nothing
+//! here decides for the product: decisions come from its own sans-I/O logic. A shim is the small process that
+//! supervises one runner and outlives the agent.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -11,22 +13,23 @@ use stratavore_agent::supervisor::RunnerEvent;
 use stratavore_model::Entry;
 
 use super::clients::Clients;
-use super::clock::{MS, Ns, SECOND, told};
+use super::clock::{MS, Ns, SECOND, format_time};
 use super::consensus::Consensus;
-use super::faults::Wrong;
-use super::invariants::Watched;
-use super::link::{Link, Word};
+use super::faults::ActiveFaults;
+use super::invariants::CheckState;
+use super::link::{Link, LinkMessage};
 use super::machine::Machine;
-use super::network::{Network, Spot};
+use super::network::{Endpoint, Network};
 use super::node::{Ask, Node};
 use super::plan::Plan;
 use super::queue::Queue;
 use super::random::Random;
 use super::story::Story;
 
-/// The target of an event, with a life number: events for a process that has since died are dropped.
+/// The target of an event. `life` and `boot` count restarts, so that events for a process that has since died
+/// are dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Whom {
+pub(super) enum Recipient {
     World,
     Node {
         node: usize,
@@ -43,13 +46,13 @@ pub(super) enum Whom {
     },
 }
 
-/// What happens.
+/// A simulation event.
 #[derive(Debug)]
-pub(super) enum What {
+pub(super) enum SimEvent {
     BeginFault(usize),
     EndFault(usize),
     Act(usize),
-    /// The oracle looks at who can lead.
+    /// The stand-in for Raft checks which nodes can lead.
     Watch,
     Commit(u64),
     /// A node asked whether it leads: its followers answer.
@@ -71,7 +74,7 @@ pub(super) enum What {
         life: u32,
         call: u64,
     },
-    /// A leader's own proposal comes once more.
+    /// A duplicate of a leader's own proposal arrives.
     Repeated(Rc<Entry>),
     NotLeader(u64),
     Committed {
@@ -80,15 +83,15 @@ pub(super) enum What {
     },
     CallRoute(u64),
     CallTimeout(u64),
-    Rounded {
+    RoundDone {
         term: u64,
         ask: Ask,
         holds: bool,
     },
-    LeaderLook,
+    LeaderTick,
     Place,
     ReportsRetry,
-    /// A host that the cluster has not been told of yet.
+    /// A node tries again to record a host that it refused as unknown.
     Refused(stratavore_model::HostId, stratavore_model::SpkiHash),
     NodePulse,
     Relayed {
@@ -100,11 +103,11 @@ pub(super) enum What {
     },
     RelayedAnswer {
         ticket: u64,
-        word: Box<stratavore_node::sans_io::RenewalReply>,
+        payload: Box<stratavore_node::sans_io::RenewalReply>,
     },
     Up {
         link: usize,
-        word: Box<Word>,
+        payload: Box<LinkMessage>,
     },
     NodeLinkGone(usize),
     /// Months pass in which nothing happens.
@@ -130,7 +133,7 @@ pub(super) enum What {
         attempt: u32,
     },
     /// A node checks whether the time that it lowered has stayed lowered.
-    ClockLook(super::clock_reset::Lowered),
+    CheckReset(super::clock_reset::Lowered),
 
     PowerOn {
         machine: usize,
@@ -150,13 +153,13 @@ pub(super) enum What {
     TrialTimeout(usize),
     Down {
         link: usize,
-        word: Box<Word>,
+        payload: Box<LinkMessage>,
     },
     AgentLinkGone(usize),
     Tick,
     Batch,
-    Told(RunnerKey, Box<RunnerEvent>),
-    Wish(RunnerKey),
+    FromShim(RunnerKey, Box<RunnerEvent>),
+    DeliverDeadline(RunnerKey),
     Stop {
         key: RunnerKey,
         force: bool,
@@ -164,7 +167,7 @@ pub(super) enum What {
     },
     Readopt(RunnerKey),
     Reap(RunnerKey),
-    DiskLook,
+    CheckDisk,
     /// The agent is told that its machine goes down.
     Halt,
     PowerGoes,
@@ -174,14 +177,14 @@ pub(super) enum What {
     Crowd(usize),
 }
 
-/// Something that is going to happen.
+/// An event with its target.
 #[derive(Debug)]
-pub(super) struct Happening {
-    pub(super) whom: Whom,
-    pub(super) what: What,
+pub(super) struct Scheduled {
+    pub(super) whom: Recipient,
+    pub(super) what: SimEvent,
 }
 
-/// Everything.
+/// The whole state of one simulation.
 #[derive(Debug)]
 pub(super) struct World {
     pub(super) plan: Plan,
@@ -190,9 +193,9 @@ pub(super) struct World {
     pub(super) skipped_ms: u64,
     /// The origin from which the nodes' sans-I/O logic measures durations; only differences are ever used.
     pub(super) zero: std::time::Instant,
-    queue: Queue<Happening>,
+    queue: Queue<Scheduled>,
     pub(super) network: Network,
-    pub(super) wrong: Wrong,
+    pub(super) wrong: ActiveFaults,
     pub(super) log: Consensus,
     pub(super) nodes: Vec<Node>,
     pub(super) machines: Vec<Machine>,
@@ -201,30 +204,30 @@ pub(super) struct World {
     pub(super) clients: Clients,
     pub(super) random: Random,
     pub(super) story: Story,
-    pub(super) watched: Watched,
+    pub(super) checks: CheckState,
     pub(super) taken: super::taken::Taken,
     pub(super) rival: Option<super::rival::Rival>,
     pub(super) healed: bool,
     pub(super) events: u64,
-    /// The present virtual second, and the happenings in it.
+    /// The current virtual second, and the number of events in it.
     busy: (Ns, u64),
 }
 
 /// Limit on events per virtual second: far more than any second needs, so that a feedback loop is detected.
 const BUSY_MAX: u64 = 20_000;
 
-/// How often the oracle looks at who can lead.
+/// How often the stand-in for Raft checks which nodes can lead.
 pub(super) const WATCH: Ns = 100 * MS;
 
 impl World {
-    pub(super) fn new(plan: Plan, told: bool) -> Self {
+    pub(super) fn new(plan: Plan, keep_log: bool) -> Self {
         let seed = plan.seed;
         let mut world = Self {
             now: 0,
             skipped_ms: 0,
             queue: Queue::new(),
             network: Network::new(seed),
-            wrong: Wrong::default(),
+            wrong: ActiveFaults::default(),
             log: Consensus::new(seed),
             nodes: plan
                 .nodes
@@ -238,8 +241,8 @@ impl World {
             links_made: 0,
             clients: Clients::new(seed),
             random: Random::new(seed, "world"),
-            story: Story::new(told),
-            watched: Watched::default(),
+            story: Story::new(keep_log),
+            checks: CheckState::default(),
             taken: super::taken::Taken::default(),
             rival: None,
             healed: false,
@@ -249,19 +252,19 @@ impl World {
         };
         world.found();
         for at in 0..world.plan.faults.len() {
-            world.at(world.plan.faults[at].at, What::BeginFault(at));
+            world.at(world.plan.faults[at].at, SimEvent::BeginFault(at));
         }
         for at in 0..world.plan.acts.len() {
-            world.at(world.plan.acts[at].at, What::Act(at));
+            world.at(world.plan.acts[at].at, SimEvent::Act(at));
         }
-        world.at(WATCH, What::Watch);
+        world.at(WATCH, SimEvent::Watch);
         world
     }
 
-    /// Plays on until `until`, or until something is wrong.
+    /// Runs events until `until`, or until a check fails.
     pub(super) fn play(&mut self, until: Ns) {
         while !self.is_over() {
-            let Some((at, happening)) = self.queue.pop(until) else { break };
+            let Some((at, scheduled)) = self.queue.pop(until) else { break };
             self.now = at;
             self.events += 1;
             self.busy =
@@ -269,10 +272,10 @@ impl World {
             if self.busy.1 > BUSY_MAX && self.busy.1 > self.busy_max() {
                 self.broken(
                     "busy",
-                    format!("{BUSY_MAX} happenings in one second, the last one {happening:?}"),
+                    format!("{BUSY_MAX} happenings in one second, the last one {scheduled:?}"),
                 );
             }
-            self.happen(happening);
+            self.deliver(scheduled);
         }
         if !self.is_over() {
             self.now = self.now.max(until);
@@ -280,125 +283,128 @@ impl World {
     }
 
     pub(super) fn is_over(&self) -> bool {
-        self.watched.broken.is_some()
+        self.checks.broken.is_some()
     }
 
-    /// Something of the world itself.
-    pub(super) fn at(&mut self, at: Ns, what: What) {
-        self.queue.push(at, Happening { whom: Whom::World, what });
+    /// Schedules an event that belongs to no process, at the absolute time `at`.
+    pub(super) fn at(&mut self, at: Ns, what: SimEvent) {
+        self.queue.push(at, Scheduled { whom: Recipient::World, what });
     }
 
-    pub(super) fn at_node(&mut self, node: usize, after: Ns, what: What) {
-        let whom = Whom::Node { node, life: self.nodes[node].life };
-        self.queue.push(self.now + after, Happening { whom, what });
+    pub(super) fn at_node(&mut self, node: usize, after: Ns, what: SimEvent) {
+        let whom = Recipient::Node { node, life: self.nodes[node].life };
+        self.queue.push(self.now + after, Scheduled { whom, what });
     }
 
-    pub(super) fn at_agent(&mut self, machine: usize, after: Ns, what: What) {
-        let whom = Whom::Agent { machine, life: self.machines[machine].agent_life };
-        self.queue.push(self.now + after, Happening { whom, what });
+    pub(super) fn at_agent(&mut self, machine: usize, after: Ns, what: SimEvent) {
+        let whom = Recipient::Agent { machine, life: self.machines[machine].agent_life };
+        self.queue.push(self.now + after, Scheduled { whom, what });
     }
 
-    pub(super) fn at_machine(&mut self, machine: usize, after: Ns, what: What) {
-        let whom = Whom::Machine { machine, boot: self.machines[machine].boot };
-        self.queue.push(self.now + after, Happening { whom, what });
+    pub(super) fn at_machine(&mut self, machine: usize, after: Ns, what: SimEvent) {
+        let whom = Recipient::Machine { machine, boot: self.machines[machine].boot };
+        self.queue.push(self.now + after, Scheduled { whom, what });
     }
 
-    fn happen(&mut self, happening: Happening) {
-        match happening.whom {
-            Whom::World => {}
-            Whom::Node { node, life } => {
+    fn deliver(&mut self, scheduled: Scheduled) {
+        match scheduled.whom {
+            Recipient::World => {}
+            Recipient::Node { node, life } => {
                 let subject = &mut self.nodes[node];
                 if subject.life != life {
                     return;
                 }
                 if subject.paused > 0 {
-                    return subject.backlog.push(happening);
+                    return subject.backlog.push(scheduled);
                 }
             }
-            Whom::Machine { machine, boot } => {
+            Recipient::Machine { machine, boot } => {
                 let subject = &mut self.machines[machine];
                 if subject.boot != boot {
                     return;
                 }
                 if subject.suspended > 0 {
-                    return subject.backlog.push(happening);
+                    return subject.backlog.push(scheduled);
                 }
             }
-            Whom::Agent { machine, life } => {
+            Recipient::Agent { machine, life } => {
                 let subject = &mut self.machines[machine];
                 if subject.agent_life != life {
                     return;
                 }
                 if subject.suspended > 0 || subject.agent_paused > 0 {
-                    return subject.backlog.push(happening);
+                    return subject.backlog.push(scheduled);
                 }
             }
         }
         self.story.mix(self.now ^ self.events.rotate_left(40));
-        match happening.whom {
-            Whom::World => self.world_turn(happening.what),
-            Whom::Node { node, .. } => self.node_turn(node, happening.what),
-            Whom::Machine { machine, .. } => self.machine_turn(machine, happening.what),
-            Whom::Agent { machine, .. } => self.agent_turn(machine, happening.what),
+        match scheduled.whom {
+            Recipient::World => self.world_turn(scheduled.what),
+            Recipient::Node { node, .. } => self.node_turn(node, scheduled.what),
+            Recipient::Machine { machine, .. } => self.machine_turn(machine, scheduled.what),
+            Recipient::Agent { machine, .. } => self.agent_turn(machine, scheduled.what),
         }
     }
 
-    fn world_turn(&mut self, what: What) {
+    fn world_turn(&mut self, what: SimEvent) {
         match what {
-            What::BeginFault(at) if !self.healed => self.begin_fault(at),
-            What::EndFault(at) if !self.healed => self.end_fault(at),
-            What::Act(at) => self.act(at),
-            What::Watch => {
+            SimEvent::BeginFault(at) if !self.healed => self.begin_fault(at),
+            SimEvent::EndFault(at) if !self.healed => self.end_fault(at),
+            SimEvent::Act(at) => self.act(at),
+            SimEvent::Watch => {
                 self.watch();
                 self.watch_unheard();
-                self.at(self.now + WATCH, What::Watch);
+                self.at(self.now + WATCH, SimEvent::Watch);
             }
-            What::Commit(term) => self.commit(term),
-            What::Months { days } if !self.healed => self.pass_months(days),
-            What::NodeStart { node, life } => self.start_node(node, life),
-            What::PowerOn { machine, boot } => self.power_on(machine, boot),
-            What::LinkRetry { link, upwards } => self.retry_link(link, upwards),
-            What::JoinAgain(machine) => self.join_again(machine),
-            What::BringBack(machine) => self.bring_back(machine),
-            What::RivalPulse => self.rival_pulse(),
-            What::Crowd(machine) => self.crowd_comes(machine),
-            What::Round { node, life, term, ask } => self.round(node, life, term, ask),
-            What::ClientAnswer { client, attempt, answer } => self.client_answer(client, attempt, *answer),
-            What::ClientRetry { client, attempt } => self.client_retry(client, attempt),
+            SimEvent::Commit(term) => self.commit(term),
+            SimEvent::Months { days } if !self.healed => self.pass_months(days),
+            SimEvent::NodeStart { node, life } => self.start_node(node, life),
+            SimEvent::PowerOn { machine, boot } => self.power_on(machine, boot),
+            SimEvent::LinkRetry { link, upwards } => self.retry_link(link, upwards),
+            SimEvent::JoinAgain(machine) => self.join_again(machine),
+            SimEvent::BringBack(machine) => self.bring_back(machine),
+            SimEvent::RivalPulse => self.rival_pulse(),
+            SimEvent::Crowd(machine) => self.launch_crowd(machine),
+            SimEvent::Round { node, life, term, ask } => self.round(node, life, term, ask),
+            SimEvent::ClientAnswer { client, attempt, answer } => {
+                self.client_answer(client, attempt, *answer)
+            }
+            SimEvent::ClientRetry { client, attempt } => self.client_retry(client, attempt),
             _ => {}
         }
     }
 
     /// Delivers, in order, the events that waited for a process that now resumes.
-    pub(super) fn resume(&mut self, backlog: Vec<Happening>) {
-        for happening in backlog {
-            self.queue.push(self.now, happening);
+    pub(super) fn resume(&mut self, backlog: Vec<Scheduled>) {
+        for scheduled in backlog {
+            self.queue.push(self.now, scheduled);
         }
     }
 
-    /// Everything heals: no fault begins any more, what is down comes up, clocks stay as wrong as they may be.
+    /// Ends all faults: no new one begins, everything that is down starts, and wall clocks are set right.
+    /// Clock rates keep their allowed errors.
     pub(super) fn heal(&mut self) {
         self.healed = true;
         self.note(|| "everything heals".into());
         self.network.heal();
-        self.wrong = Wrong::default();
+        self.wrong = ActiveFaults::default();
         for node in 0..self.nodes.len() {
             self.set_node_clock(node, 0);
             while self.nodes[node].paused > 0 {
                 self.pause_node(node, false);
             }
             let life = self.nodes[node].life;
-            self.at(self.now + 100 * MS, What::NodeStart { node, life });
+            self.at(self.now + 100 * MS, SimEvent::NodeStart { node, life });
         }
         for machine in 0..self.machines.len() {
             self.heal_machine(machine);
         }
     }
 
-    /// A line of the story.
+    /// Adds a line to the event log.
     pub(super) fn note(&mut self, line: impl FnOnce() -> String) {
         let now = self.now;
-        self.story.note(|| format!("{}  {}", told(now), line()));
+        self.story.note(|| format!("{}  {}", format_time(now), line()));
     }
 
     pub(super) fn node_of(&self, drawn: u64) -> usize {
@@ -409,9 +415,9 @@ impl World {
         usize::try_from(drawn % self.machines.len().max(1) as u64).unwrap_or(0)
     }
 
-    pub(super) fn spots(&self) -> Vec<Spot> {
-        let nodes = (0..self.nodes.len()).map(Spot::Node);
-        nodes.chain((0..self.machines.len()).map(Spot::Machine)).collect()
+    pub(super) fn endpoints(&self) -> Vec<Endpoint> {
+        let nodes = (0..self.nodes.len()).map(Endpoint::Node);
+        nodes.chain((0..self.machines.len()).map(Endpoint::Machine)).collect()
     }
 
     /// How long a message takes now.
@@ -419,17 +425,17 @@ impl World {
         self.network.delay(self.wrong.delay > 0)
     }
 
-    /// Whether a message that may be lost is.
+    /// Decides whether a message is lost.
     pub(super) fn is_dropped(&mut self) -> bool {
         self.wrong.drop > 0 && self.network.chance(150)
     }
 
-    /// Whether a message that may come twice does.
+    /// Decides whether a message is duplicated.
     pub(super) fn is_doubled(&mut self) -> bool {
         self.wrong.duplicate > 0 && self.network.chance(250)
     }
 
-    /// Until when a fault at the end of its time keeps something down.
+    /// How long a fault that lasts for `lasts` keeps a process down.
     pub(super) fn down_for(&self, lasts: Ns) -> Ns {
         lasts.clamp(SECOND / 5, 200 * SECOND)
     }

@@ -1,4 +1,6 @@
-//! Test steps for fences, ends declared by an operator, and members.
+//! Runs the random steps of `sequences.rs` that concern silent hosts, runners declared dead, and nodes, and
+//! compares each result with the reference model's. To fence a silent host is to declare its restartable
+//! runners dead, so that they can start elsewhere.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use stratavore_model::command::{
@@ -46,11 +48,11 @@ impl Run {
                 let removed = self.reference.hosts[at].state == HostState::Removed;
                 assert_eq!(theirs, if removed { Err(Code::HostRemoved) } else { Ok(()) });
             }
-            _ => self.vouch(step),
+            _ => self.operator_step(step),
         }
     }
 
-    fn vouch(&mut self, step: &Step) {
+    fn operator_step(&mut self, step: &Step) {
         match *step {
             Step::DeclareRunnerDead { runner } => {
                 let lost = |at: &usize| {
@@ -89,7 +91,8 @@ impl Run {
         }
     }
 
-    /// Members do not affect the rest, so the expected results are stated here.
+    /// Runs a step about nodes. These do not affect the reference model, so the expected results are stated
+    /// here.
     pub(crate) fn members(&mut self, step: &Step) {
         let present: Vec<_> = self.lab.state.nodes().filter(|node| !node.removed).cloned().collect();
         let version = self.lab.state.cluster().unwrap().version;
@@ -104,7 +107,7 @@ impl Run {
                 assert_eq!(theirs, expected);
             }
             Step::RemoveNode { node } => {
-                // The first one proposes for everybody here.
+                // The first node is never removed, because the test proposes entries in its name.
                 let Some(node) = present.iter().skip(1).nth(usize::from(node) % 4).map(|node| node.id) else {
                     return;
                 };
@@ -126,7 +129,7 @@ impl Run {
     }
 }
 
-/// Waits close to each existing hold.
+/// Picks a waiting time at or just below one of the limits after which a fence is allowed.
 fn wait(number: u8) -> u64 {
     let waits = [15_149, LEASE_WAITED, 30_299, 30_300, HOLD_NOT_WAITED, HOLD_WAITED, 300_000, u64::MAX];
     waits[usize::from(number) % waits.len()]

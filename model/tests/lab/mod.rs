@@ -1,4 +1,7 @@
-//! A small cluster to apply commands to. Every step checks all invariants, so each test is also an invariant test.
+//! A test fixture: a small in-memory cluster to apply commands to. Every step checks all invariants, so each
+//! test is also an invariant test. An epoch is one start of a runner. To fence a silent host is to declare
+//! its restartable runners dead, so that they can start elsewhere. A hold is how long a restartable runner
+//! may live without contact with the cluster.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(dead_code, reason = "several test crates share this file and each uses a part of it")]
 
@@ -21,16 +24,16 @@ use uuid::Uuid;
 #[derive(Debug, Clone)]
 pub(crate) struct Lab {
     pub(crate) state: State,
-    /// Everything since the beginning.
+    /// All changes since the beginning.
     pub(crate) changes: Changes,
     pub(crate) index: u64,
     pub(crate) term: u64,
     pub(crate) now: Millis,
-    /// The term that leader loops claim; none = the current term.
+    /// The term that the leader's own entries carry; `None` means the current term.
     pub(crate) entry_term: Option<u64>,
-    /// Off for tests that step so often that checking each time takes too long.
+    /// Whether to check the invariants after each entry. Off in tests for which that takes too long.
     pub(crate) checked: bool,
-    /// Entry n is at index n + 1.
+    /// The entry at position n has log index n + 1.
     pub(crate) log: Vec<Entry>,
     ids: u64,
 }
@@ -131,7 +134,7 @@ impl Lab {
         self.changes.events().iter().filter(|event| event.kind == kind).count()
     }
 
-    /// Ten characters that were not given before.
+    /// A new id of ten characters.
     fn fresh_id(&mut self) -> String {
         self.ids += 1;
         // Multiplied so that prefixes differ early.
@@ -273,7 +276,7 @@ impl Lab {
         }
     }
 
-    /// A connect of an agent that has seen everything so far.
+    /// Connects as an agent that has received every order so far.
     pub(crate) fn connect(
         &mut self,
         host: HostId,
@@ -348,7 +351,7 @@ impl Lab {
         self.system(Command::HostReachable(HostReachable { host, host_epoch }))
     }
 
-    /// Two hosts, so that their leases are bounded.
+    /// Connects two hosts. A cluster's only host is never fenced, so tests of fences need two.
     pub(crate) fn two_hosts(&mut self, slots: u32) -> (HostId, HostId) {
         let (a, b) = (self.join_host("a", slots), self.join_host("b", slots));
         self.connect(a, "boot-a", 1, vec![]);
@@ -356,7 +359,7 @@ impl Lab {
         (a, b)
     }
 
-    /// Launches one that may be replaced, with this restart policy.
+    /// Launches a restartable runner with this restart policy.
     pub(crate) fn launch_policy(&mut self, restart: RestartPolicy) -> Result<RunnerId, Rejected> {
         let mut launch = self.launch_command("web", 1);
         (launch.spec.on_disconnect, launch.spec.restart) = (OnDisconnect::Stop, restart);
@@ -458,11 +461,11 @@ impl Lab {
     }
 }
 
-/// Long enough for the default hold, and not long enough for it.
+/// The shortest silence, in ms, that allows a fence with the default hold (120 s plus 1 %), and one ms less.
 pub(crate) const HOLD_WAITED: u64 = 121_200;
 pub(crate) const HOLD_NOT_WAITED: u64 = 121_199;
 
-/// The same for the default lease.
+/// The shortest silence that outlasts the default lease (15 s plus 1 %).
 pub(crate) const LEASE_WAITED: u64 = 15_150;
 
 fn fenced(reply: Result<Reply, Rejected>) -> Result<Vec<RunnerId>, Rejected> {

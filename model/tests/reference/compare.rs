@@ -1,4 +1,4 @@
-//! Compares the naive state with the real one.
+//! Compares the state of the naive reference model (`mine`) with the product's (`theirs`).
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use stratavore_model::{OnDisconnect, RunnerId, RunnerState, State};
@@ -6,7 +6,7 @@ use stratavore_model::{OnDisconnect, RunnerId, RunnerState, State};
 use super::{Reference, placed};
 
 impl Reference {
-    /// Panics where the state says something else.
+    /// Panics at the first difference.
     pub(crate) fn compare(&self, state: &State) {
         assert_eq!(state.runners().len(), self.runners.len());
         assert_eq!(state.projects().len(), self.projects.len());

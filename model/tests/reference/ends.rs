@@ -1,9 +1,11 @@
-//! Naive reference model of what follows an end since cluster version 6.
+//! The part of the naive reference model that decides whether and when an ended runner restarts, since
+//! cluster version 6. An epoch is one start of a runner. A runner is settled when it has ended and none of
+//! its processes is left. `at` is a runner's index in `runners`.
 
 use stratavore_model::{Lost, RestartPolicy, RunnerState};
 
 use super::restarts::WAITS;
-use super::{Reference, Seen, ended};
+use super::{Reference, Reported, ended};
 
 /// What ended an epoch; this model only distinguishes whether it was its command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,7 +21,7 @@ impl Cause {
     }
 }
 
-/// How long a restart waits; none = it stays ended.
+/// The delay before a restart, in ms; `None` if the runner stays ended.
 type Wait = Option<u64>;
 
 impl Reference {
@@ -31,12 +33,13 @@ impl Reference {
         let runner = &mut self.runners[at];
         runner.again = wait.is_some();
         runner.not_before = wait.filter(|wait| *wait > 0).map_or(0, |wait| now + wait);
-        runner.remembers |= wait.is_some();
-        runner.guess = place.filter(|_| cause == Cause::Machine && wait.is_some());
+        runner.has_retry |= wait.is_some();
+        runner.assumed_lost = place.filter(|_| cause == Cause::Machine && wait.is_some());
         self.end(at, state, true);
     }
 
-    /// P11: it is unknown whether the runner is still running, so only a person restarts it.
+    /// It is unknown whether the runner is still running, so only a person restarts it (rule P11 in
+    /// docs/protocol.md).
     pub(super) fn end_unsure(&mut self, at: usize) {
         let over = ended(self.runners[at].state);
         let runner = &mut self.runners[at];
@@ -48,7 +51,7 @@ impl Reference {
         }
     }
 
-    /// Somebody wants it to start afresh.
+    /// Whether a user has asked to restart the runner.
     pub(super) fn is_asked_again(&self, at: usize) -> bool {
         let runner = &self.runners[at];
         runner.stop.is_some() && runner.again && !runner.moves
@@ -65,11 +68,11 @@ impl Reference {
         asked && runner.attempts == 3 && !self.stable(at, now)
     }
 
-    /// Counts, too.
+    /// Decides whether and when the runner restarts, and updates its restart counters.
     fn wait(&mut self, at: usize, cause: Cause, now: u64) -> Wait {
         let (stable, gave_up) = (self.stable(at, now), self.gave_up(at, now));
         let runner = &mut self.runners[at];
-        // A kill, or somebody's restart.
+        // A user has killed it.
         if runner.stop.is_some() && !runner.moves && !runner.again {
             return None;
         }
@@ -83,42 +86,44 @@ impl Reference {
         let elsewhere =
             cause == Cause::Machine && (runner.restartable || runner.state == RunnerState::Starting);
         if stable && (asked || by_policy || elsewhere) {
-            (runner.attempts, runner.setbacks) = (0, 0);
+            (runner.attempts, runner.involuntary) = (0, 0);
         }
         if asked {
             return Some(0);
         }
         let wait = |before: u32| WAITS.get(before as usize).copied().unwrap_or(300_000);
         if elsewhere {
-            runner.setbacks += 1;
-            return Some(if runner.setbacks == 1 { 0 } else { wait(runner.setbacks - 2) });
+            runner.involuntary += 1;
+            return Some(if runner.involuntary == 1 { 0 } else { wait(runner.involuntary - 2) });
         }
         if !by_policy {
             return None;
         }
-        (runner.attempts, runner.setbacks) = (runner.attempts + 1, 0);
+        (runner.attempts, runner.involuntary) = (runner.attempts + 1, 0);
         Some(wait(runner.attempts - 1))
     }
 
-    /// The host says how the last start ended, before there is a next one.
-    pub(super) fn correct(&mut self, at: usize, seen: Seen, now: u64) {
+    /// Handles a host's late report of how a start ended that the cluster had assumed lost. If the runner has
+    /// not started again and the true end calls for no restart, it stays ended.
+    pub(super) fn correct(&mut self, at: usize, seen: Reported, now: u64) {
         let runner = &self.runners[at];
-        if runner.state != RunnerState::Pending || runner.setbacks == 0 {
+        if runner.state != RunnerState::Pending || runner.involuntary == 0 {
             return;
         }
         let mut other = self.clone();
         if other.wait(at, Cause::of(seen.state), now).is_some() {
             return;
         }
-        let (host, epoch) = self.runners[at].guess.unwrap();
+        let (host, epoch) = self.runners[at].assumed_lost.unwrap();
         let runner = &mut self.runners[at];
         (runner.state, runner.host, runner.epoch) = (RunnerState::Running, Some(host), Some(epoch));
         runner.rev = seen.rev;
         self.conclude(at, seen.state, Cause::of(seen.state), now);
     }
 
-    /// What a list means for a runner that was there, or was to be.
-    pub(super) fn judge_boot(&mut self, host: usize, at: usize, upto: u64, list: &[Seen]) {
+    /// Updates one runner according to the list of runners that its host sends when it connects. The agent
+    /// has seen all orders up to index `upto`.
+    pub(super) fn reconcile(&mut self, host: usize, at: usize, upto: u64, list: &[Reported]) {
         let runner = &self.runners[at];
         let Some(epoch) = runner.epoch.filter(|_| runner.host == Some(host) && !ended(runner.state)) else {
             return;

@@ -1,4 +1,7 @@
-//! Naive reference model of leases, fences, reboots and ends declared by an operator.
+//! The part of the naive reference model for leases, fences, reboots and ends declared by an operator. To
+//! fence a silent host is to declare its restartable runners dead, so that they can start elsewhere. Those
+//! runners are then covered by the fence. A hold is how long a restartable runner may live without contact
+//! with the cluster. Maintenance widens (lengthens) it.
 
 use stratavore_model::{Code, HostRecord, HostState, LeaseBound, Lost, RunnerId, RunnerState};
 
@@ -28,7 +31,7 @@ impl Reference {
 
     pub(super) fn waits_for_reboot(&self, at: usize) -> bool {
         let runner = &self.runners[at];
-        if self.revised {
+        if self.since_v6 {
             return runner.boot.is_some();
         }
         let Some((_, boot)) = runner.host.and_then(|host| self.hosts[host].rebooted) else { return false };
@@ -82,11 +85,11 @@ impl Reference {
     }
 
     fn close(&mut self, at: usize, again: bool, now: u64) {
-        let revised = self.revised;
+        let since_v6 = self.since_v6;
         let runner = &mut self.runners[at];
         if ended(runner.state) {
             (runner.settled, runner.boot) = (true, None);
-        } else if revised {
+        } else if since_v6 {
             self.conclude(at, RunnerState::Failed, Cause::Machine, now);
         } else {
             runner.again |= again && runner.stop.is_none();
@@ -164,12 +167,12 @@ impl Reference {
         }
         let old = self.hosts[host].rebooted.map(|(old, _)| old);
         let other = |boot: Option<(u64, u64)>| boot.map(|(own, _)| own) != old;
-        if self.revised && waiting.iter().all(|at| other(self.runners[*at].boot)) {
+        if self.since_v6 && waiting.iter().all(|at| other(self.runners[*at].boot)) {
             return Err(Code::Fenced);
         }
         for at in waiting {
             let boot = self.runners[at].boot;
-            if self.revised && other(boot) {
+            if self.since_v6 && other(boot) {
                 continue;
             }
             let hold = match boot {
@@ -179,7 +182,7 @@ impl Reference {
             let unsure = self.hosts[host].cloned && self.runners[at].keep;
             if !unsure && u128::from(waited) * 100 >= u128::from(hold) * 101 {
                 let again = !self.runners[at].keep;
-                let weak = self.revised && self.runners[at].keep && self.runners[at].restartable;
+                let weak = self.since_v6 && self.runners[at].keep && self.runners[at].restartable;
                 if weak && !self.is_asked_again(at) {
                     self.end_unsure(at);
                 } else {
@@ -228,7 +231,7 @@ impl Reference {
         for at in self.on(host) {
             let runner = &mut self.runners[at];
             if placed(runner) && runner.stop.is_none() && runner.restartable {
-                (runner.stop, runner.again, runner.moves) = (Some(false), true, self.revised);
+                (runner.stop, runner.again, runner.moves) = (Some(false), true, self.since_v6);
             }
         }
         Ok(())
@@ -240,7 +243,7 @@ impl Reference {
             return;
         }
         self.maintenance = Some((now + for_ms, for_ms));
-        let silent = |host: &Host| self.revised && host.state != HostState::Ready;
+        let silent = |host: &Host| self.since_v6 && host.state != HostState::Ready;
         for host in self.hosts.iter_mut().filter(|host| host.epoch.is_some() && !silent(host)) {
             host.widened = host.widened.max(for_ms);
         }

@@ -1,8 +1,9 @@
-//! Naive reference model of hosts connecting and becoming unresponsive.
+//! The part of the naive reference model for hosts that connect or become unresponsive. A host that connects
+//! lists its runners, and says up to which log index (`upto`) it has seen start orders.
 
 use stratavore_model::{Code, HostState, LeaseBound, Lost, RunnerState};
 
-use super::{Reference, Seen, ended, placed};
+use super::{Reference, Reported, ended, placed};
 
 impl Reference {
     pub(crate) fn connect(
@@ -11,7 +12,7 @@ impl Reference {
         boot: u32,
         connection: u64,
         upto: u64,
-        list: &[Seen],
+        list: &[Reported],
         (index, now, weak): (u64, u64, bool),
     ) -> Result<(), Code> {
         let present_hosts = self.present();
@@ -22,10 +23,10 @@ impl Reference {
         }
         let (present, before) = (record.boots.last().copied(), record.boots.iter().rev().nth(1).copied());
         let returns = before == Some(boot) && present != Some(boot);
-        if (present == Some(boot) || (self.revised && returns)) && connection < record.connection {
+        if (present == Some(boot) || (self.since_v6 && returns)) && connection < record.connection {
             return Err(Code::StaleConnection);
         }
-        if returns && (!self.revised || record.state == HostState::Ready) {
+        if returns && (!self.since_v6 || record.state == HostState::Ready) {
             (record.cordoned, record.cloned) = (true, true);
             return Err(Code::DuplicateHost);
         }
@@ -44,7 +45,7 @@ impl Reference {
         }
         if fresh {
             // A hello that comes late does not make the present boot an earlier one.
-            if self.revised && connection < record.connection {
+            if self.since_v6 && connection < record.connection {
                 record.boots.pop();
             }
             record.boots.push(boot);
@@ -60,11 +61,11 @@ impl Reference {
             };
             record.widened = if fresh { widening } else { record.widened.max(widening) };
         }
-        if self.revised {
+        if self.since_v6 {
             record.widened = record.widened.max(widening);
         }
         (record.state, record.connection, record.weak) = (HostState::Ready, connection, weak);
-        if self.revised && rebooted {
+        if self.since_v6 && rebooted {
             for at in self.on(host) {
                 self.runners[at].boot = self.runners[at].boot.or(Some(earlier));
             }
@@ -76,17 +77,17 @@ impl Reference {
         let mut absent: Vec<_> = (0..self.runners.len()).collect();
         absent.sort_by_key(|at| self.runners[*at].id);
         for at in absent {
-            if self.revised {
-                self.judge_boot(host, at, upto, list);
+            if self.since_v6 {
+                self.reconcile(host, at, upto, list);
             } else {
-                self.judge(host, at, upto, list, rebooted);
+                self.reconcile_v5(host, at, upto, list, rebooted);
             }
         }
         self.forget_reboot(host);
         Ok(())
     }
 
-    fn judge(&mut self, host: usize, at: usize, upto: u64, list: &[Seen], rebooted: bool) {
+    fn reconcile_v5(&mut self, host: usize, at: usize, upto: u64, list: &[Reported], rebooted: bool) {
         let runner = &mut self.runners[at];
         let Some(epoch) = runner.epoch.filter(|_| runner.host == Some(host)) else { return };
         let mut lines = list.iter().filter(|seen| seen.runner == runner.id && seen.epoch == epoch);
@@ -121,7 +122,7 @@ impl Reference {
     }
 
     pub(crate) fn reachable(&mut self, host: usize, now: u64) -> Result<(), Code> {
-        let widening = if self.revised { self.widening(now) } else { 0 };
+        let widening = if self.since_v6 { self.widening(now) } else { 0 };
         if self.hosts[host].state == HostState::Unreachable {
             self.hosts[host].state = HostState::Ready;
             self.hosts[host].widened = self.hosts[host].widened.max(widening);

@@ -1,5 +1,8 @@
-//! The same rules a second time, written the naive way: vectors, full scans, everything recomputed. No index, no rows,
-//! no undo. What both agree on after hundreds of random commands is very likely what was meant.
+//! A reference model: the state machine's rules a second time, written naively with vectors and full scans.
+//! `sequences.rs` compares the two after each of hundreds of random commands. An epoch is one start of a
+//! runner. A runner is settled when it has ended and none of its processes is left. A runner is admitted when
+//! it has a place within its project's quota. A hold is how long a restartable runner may live without
+//! contact with the cluster.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod compare;
@@ -29,7 +32,7 @@ pub(crate) struct Runner {
     pub(crate) ticket: u64,
     pub(crate) state: RunnerState,
     pub(crate) lost: Option<Lost>,
-    /// Wanted to stop; true = by force.
+    /// Whether it was asked to stop; `Some(true)` means by force.
     pub(crate) stop: Option<bool>,
     pub(crate) again: bool,
     pub(crate) admitted: bool,
@@ -39,10 +42,10 @@ pub(crate) struct Runner {
     pub(crate) rev: u64,
     pub(crate) settled: bool,
     pub(crate) restarts: u32,
-    /// Asked for `stop`.
+    /// Whether it was launched with `OnDisconnect::Stop`.
     pub(crate) restartable: bool,
     pub(crate) hold_asked: u64,
-    /// Fixed by its placement.
+    /// Whether it runs on when its host loses contact. This is decided when it is placed.
     pub(crate) keep: bool,
     pub(crate) hold: u64,
     pub(crate) policy: RestartPolicy,
@@ -50,16 +53,18 @@ pub(crate) struct Runner {
     pub(crate) attempts: u32,
     pub(crate) not_before: u64,
     pub(crate) placed_at: u64,
-    /// Since version 6, other runners also remember how often they were resumed automatically.
-    pub(crate) remembers: bool,
+    /// Whether the product keeps a retry record for it: with a restart policy or, since version 6, after a
+    /// restart.
+    pub(crate) has_retry: bool,
     /// Ends in a row that neither its command nor a person caused.
-    pub(crate) setbacks: u32,
+    pub(crate) involuntary: u32,
     /// Asked to stop by a drain.
     pub(crate) moves: bool,
-    /// The host epoch of the earlier boot that it ran under, and what maintenance may have granted to that epoch.
+    /// If its host has rebooted: the host's epoch in which the runner ran, and by how much maintenance had
+    /// lengthened holds.
     pub(crate) boot: Option<(u64, u64)>,
     /// Host and epoch of its last start, while nobody has reported how that ended.
-    pub(crate) guess: Option<(usize, u64)>,
+    pub(crate) assumed_lost: Option<(usize, u64)>,
 }
 
 #[derive(Debug, Clone)]
@@ -78,14 +83,14 @@ pub(crate) struct Host {
     pub(crate) widened: u64,
     pub(crate) fenced: Option<u64>,
     pub(crate) covered: Vec<(RunnerId, u64)>,
-    /// The host epoch before the boot, and the entry that brought the boot.
+    /// The host's epoch before its last reboot, and the index of the entry that recorded the reboot.
     pub(crate) rebooted: Option<(u64, u64)>,
     pub(crate) draining: bool,
     pub(crate) cloned: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Seen {
+pub(crate) struct Reported {
     pub(crate) runner: RunnerId,
     pub(crate) epoch: u64,
     pub(crate) rev: u64,
@@ -94,12 +99,12 @@ pub(crate) struct Seen {
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Reference {
-    /// Cluster version 6 or later.
-    pub(crate) revised: bool,
+    /// Whether the cluster version is 6 or later.
+    pub(crate) since_v6: bool,
     pub(crate) projects: Vec<Project>,
     pub(crate) runners: Vec<Runner>,
     pub(crate) hosts: Vec<Host>,
-    /// Until when, and how much longer holds are.
+    /// When maintenance ends, and by how much it lengthens holds.
     maintenance: Option<(u64, u64)>,
     tickets: u64,
 }
@@ -113,9 +118,9 @@ fn placed(runner: &Runner) -> bool {
 }
 
 impl Reference {
-    /// Of a cluster of this version.
+    /// An empty model for a cluster of this version.
     pub(crate) fn of(version: u32) -> Self {
-        Self { revised: version >= VERSION_6, ..Self::default() }
+        Self { since_v6: version >= VERSION_6, ..Self::default() }
     }
 
     fn ticket(&mut self) -> u64 {
@@ -164,7 +169,7 @@ impl Reference {
 
     pub(crate) fn set_quota(&mut self, project: usize, max: u32) -> Result<(), Code> {
         self.projects[project].max = max;
-        while self.revised && self.admitted(project) > max {
+        while self.since_v6 && self.admitted(project) > max {
             let unused =
                 |r: &&mut Runner| r.project == project && r.state == RunnerState::Pending && r.admitted;
             let Some(last) = self.runners.iter_mut().filter(unused).max_by_key(|r| r.ticket) else { break };
@@ -200,7 +205,7 @@ impl Reference {
             if queued + wanted * slots > free || !open.iter().any(|h| self.free(*h) >= slots) {
                 return Err(Code::NoCapacity);
             }
-            if self.revised && self.places_behind_queue(&open, slots) < wanted {
+            if self.since_v6 && self.places_behind_queue(&open, slots) < wanted {
                 return Err(Code::NoCapacity);
             }
         }
@@ -229,11 +234,11 @@ impl Reference {
                 attempts: 0,
                 not_before: 0,
                 placed_at: 0,
-                remembers: policy != RestartPolicy::Never,
-                setbacks: 0,
+                has_retry: policy != RestartPolicy::Never,
+                involuntary: 0,
                 moves: false,
                 boot: None,
-                guess: None,
+                assumed_lost: None,
             });
         }
         self.fill_quotas();
@@ -250,7 +255,7 @@ impl Reference {
         let ok = fits && runner.state == RunnerState::Pending && may;
         if ok {
             runner.admitted = true;
-            if runner.remembers {
+            if runner.has_retry {
                 (runner.not_before, runner.placed_at) = (0, now);
             }
             (runner.state, runner.host, runner.epoch) = (RunnerState::Starting, Some(host), Some(index));
@@ -284,12 +289,12 @@ impl Reference {
         self.fill_quotas();
     }
 
-    fn observe(&mut self, host: usize, seen: Seen, now: u64) {
+    fn observe(&mut self, host: usize, seen: Reported, now: u64) {
         let Some(at) = self.runners.iter().position(|r| r.id == seen.runner) else { return };
-        let silent = self.revised && self.hosts[host].state == HostState::Unreachable;
+        let silent = self.since_v6 && self.hosts[host].state == HostState::Unreachable;
         let runner = &mut self.runners[at];
         if runner.epoch != Some(seen.epoch) || runner.host != Some(host) {
-            if runner.guess == Some((host, seen.epoch)) && ended(seen.state) {
+            if runner.assumed_lost == Some((host, seen.epoch)) && ended(seen.state) {
                 self.correct(at, seen, now);
             }
             return;
@@ -322,7 +327,7 @@ impl Reference {
         if ended(seen.state) { self.end_by_itself(at, seen.state, now) } else { runner.state = seen.state }
     }
 
-    pub(crate) fn report(&mut self, host: usize, seen: Seen, now: u64) -> Result<(), Code> {
+    pub(crate) fn report(&mut self, host: usize, seen: Reported, now: u64) -> Result<(), Code> {
         match self.hosts[host].state {
             HostState::Removed => return Err(Code::IdentityRemoved),
             _ if self.hosts[host].epoch.is_none() => return Err(Code::Fenced),
@@ -369,7 +374,7 @@ impl Reference {
         // A runner that is queued with no delay already starts as soon as it can, so nothing is restarted.
         let queued = runner.state == RunnerState::Pending && runner.not_before == 0;
         if !queued && (!ended(runner.state) || runner.settled) {
-            (runner.attempts, runner.setbacks, runner.not_before) = (0, 0, 0);
+            (runner.attempts, runner.involuntary, runner.not_before) = (0, 0, 0);
         }
         match runner.state {
             RunnerState::Pending => {}
@@ -377,9 +382,9 @@ impl Reference {
                 if !runner.settled {
                     return Err(Code::RunnerUnsettled);
                 }
-                runner.remembers |= self.revised && runner.epoch.is_some();
+                runner.has_retry |= self.since_v6 && runner.epoch.is_some();
                 (runner.state, runner.host, runner.epoch) = (RunnerState::Pending, None, None);
-                (runner.stop, runner.rev, runner.ticket, runner.guess) = (None, 0, ticket, None);
+                (runner.stop, runner.rev, runner.ticket, runner.assumed_lost) = (None, 0, ticket, None);
                 runner.restarts += 1;
                 self.fill_quotas();
             }
@@ -418,7 +423,7 @@ impl Reference {
                 (self.runners[at].settled, self.runners[at].boot) = (true, None);
             } else if self.may_be_fenced(at) || self.waits_for_reboot(at) {
                 self.runners[at].lost = self.runners[at].lost.or(Some(Lost::HostRemoved));
-            } else if self.revised {
+            } else if self.since_v6 {
                 let hold = self.runners[at].hold;
                 self.conclude(at, RunnerState::Failed, Cause::Machine, now);
                 if self.runners[at].state == RunnerState::Pending && !silent {

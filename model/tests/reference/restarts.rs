@@ -1,4 +1,4 @@
-//! Restart policies, the naive way.
+//! The part of the naive reference model for restart policies.
 
 use stratavore_model::{RestartPolicy, RunnerRecord, RunnerState};
 
@@ -9,9 +9,9 @@ use super::{Reference, Runner};
 pub(super) const WAITS: [u64; 9] = [1000, 2000, 4000, 8000, 16_000, 32_000, 64_000, 128_000, 256_000];
 
 impl Reference {
-    /// The host says how the command ended.
+    /// Handles a host's report that the runner's command has ended.
     pub(super) fn end_by_itself(&mut self, at: usize, state: RunnerState, now: u64) {
-        if self.revised {
+        if self.since_v6 {
             return self.conclude(at, state, Cause::of(state), now);
         }
         let runner = &mut self.runners[at];
@@ -36,10 +36,10 @@ impl Reference {
 
 impl Runner {
     pub(super) fn compare_retry(&self, theirs: &RunnerRecord) {
-        assert_eq!(theirs.retry.is_some(), self.remembers, "runner {}", self.id);
+        assert_eq!(theirs.retry.is_some(), self.has_retry, "runner {}", self.id);
         let Some(retry) = &theirs.retry else { return };
         let theirs = (retry.attempts, retry.involuntary_restarts, retry.not_before.0, retry.placed_at.0);
-        let mine = (self.attempts, self.setbacks, self.not_before, self.placed_at);
+        let mine = (self.attempts, self.involuntary, self.not_before, self.placed_at);
         assert_eq!(theirs, mine, "runner {}", self.id);
     }
 }

@@ -1,4 +1,4 @@
-//! Naive reference model of which runners still fit, counted host by host.
+//! The part of the naive reference model that counts, host by host, how many more runners fit.
 
 use stratavore_model::{HostState, RunnerState};
 
@@ -30,6 +30,6 @@ impl Reference {
                 && runner.admitted
                 && runner.slots > widest
         };
-        (0..self.runners.len()).filter(|_| self.revised).filter(lends).min_by_key(|at| self.runners[*at].id)
+        (0..self.runners.len()).filter(|_| self.since_v6).filter(lends).min_by_key(|at| self.runners[*at].id)
     }
 }

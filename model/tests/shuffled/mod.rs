@@ -1,4 +1,5 @@
-//! A log in another order, by other actors.
+//! Shuffles a log and changes some of its actors, to test that the state machine survives any order of
+//! entries.
 
 use stratavore_model::{Actor, Entry, NodeId};
 
@@ -11,7 +12,7 @@ pub(crate) fn shuffle(entries: &mut [Entry], seed: u64) {
         let other = (random % (at as u64 + 1)) as usize;
         entries.swap(at, other);
     }
-    // Some under other names.
+    // Every 17th entry is attributed to a node.
     for entry in entries.iter_mut().step_by(17) {
         entry.actor = Actor::Node(NodeId(1));
     }

@@ -1,9 +1,9 @@
-//! Random steps, weighted so that most of them have something to work on.
+//! Generates the random steps of `sequences.rs`, weighted so that most of them have something to work on.
 
 use proptest::prelude::*;
 use stratavore_model::{NEWEST_CLUSTER_VERSION, RestartPolicy, RunnerState, VERSION_6};
 
-/// One step; numbers pick among what there is.
+/// One step. Fields such as `host` and `runner` are random numbers that select among the existing ones.
 #[derive(Debug, Clone)]
 pub(crate) enum Step {
     CreateProject {
@@ -159,7 +159,7 @@ fn cluster_step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Whether it may be replaced, and what its own exit means; sometimes the two that contradict each other.
+/// Whether a runner is restartable, and its restart policy; sometimes a contradictory pair.
 fn policies() -> impl Strategy<Value = (bool, RestartPolicy)> {
     prop_oneof![
         6 => any::<bool>().prop_map(|stop| (stop, RestartPolicy::Never)),

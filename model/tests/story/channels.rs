@@ -1,4 +1,5 @@
-//! A channel that is added, falls behind, is repaired and is removed.
+//! The part of the fixed history (see `mod.rs`) in which a notification channel is added, fails to deliver,
+//! is repaired and is removed.
 
 use stratavore_model::channel::{Cursor, Destination, Disclosure, Preferences, Priority, Service};
 use stratavore_model::command::{AddChannel, NoteDelivery, NoteListening, RemoveChannel};

@@ -1,4 +1,6 @@
-//! Runner ends since version 6: by every cause, with leftover processes, and in orders that once mattered.
+//! The part of the fixed history (see `mod.rs`) in which runners end under cluster version 6: by every cause,
+//! with leftover processes, and in orders that once caused bugs. An epoch is one start of a runner. To fence
+//! a silent host is to declare its restartable runners dead, so that they can start elsewhere.
 
 use stratavore_model::command::{
     AdoptRunner, ConfirmReboot, DeclareRunnerDead, DrainHost, Observation, RaiseIncarnation,
@@ -24,23 +26,27 @@ pub(super) fn under_way(lab: &mut Lab) -> Placed {
     }
     lab.create_project("ends", 40).unwrap();
     let [p, q] = hosts(lab);
-    let owed = place(lab, p, OnDisconnect::Stop, RestartPolicy::Always);
-    end(lab, p, owed, exited(0), &["7 sh"]);
+    let outstanding = place(lab, p, OnDisconnect::Stop, RestartPolicy::Always);
+    end(lab, p, outstanding, exited(0), &["7 sh"]);
     place(lab, q, OnDisconnect::Stop, RestartPolicy::Never);
     let left = place(lab, q, OnDisconnect::Stop, RestartPolicy::Always);
     end(lab, q, left, exited(3), &["8 sh"]);
     connect(lab, q, "boot-q1", vec![]);
-    owed
+    outstanding
 }
 
-pub(super) fn story(lab: &mut Lab, owed: Placed) {
+pub(super) fn story(lab: &mut Lab, outstanding: Placed) {
     let [p, q] = hosts(lab);
-    end(lab, p, owed, exited(0), &[]);
-    assert_eq!(lab.state.runner(owed.0).unwrap().state, RunnerState::Pending, "it goes on as it would have");
+    end(lab, p, outstanding, exited(0), &[]);
+    assert_eq!(
+        lab.state.runner(outstanding.0).unwrap().state,
+        RunnerState::Pending,
+        "it goes on as it would have"
+    );
     assert_eq!(confirmed(lab, q), 2);
     lab.lease_bounded(p).unwrap();
     reported(lab, p);
-    again_and_again(lab, p);
+    restart_limit(lab, p);
     killed(lab, p);
     drained(lab, p, q);
     rebooted(lab, q);
@@ -72,7 +78,7 @@ pub(super) fn place(
     (runner, epoch)
 }
 
-/// Placed, and not known to run.
+/// Launches and places a runner, without a report that it runs.
 fn order(lab: &mut Lab, host: HostId, on_disconnect: OnDisconnect, restart: RestartPolicy) -> Placed {
     let mut launch = lab.launch_command("ends", 1);
     (launch.spec.on_disconnect, launch.spec.restart) = (on_disconnect, restart);
@@ -99,18 +105,19 @@ fn end(lab: &mut Lab, host: HostId, (runner, epoch): Placed, exit: Exit, left: &
 }
 
 fn reported(lab: &mut Lab, host: HostId) {
-    let said = ["oom", "host_stopped", "host_shutdown", "lease_expired", "workdir_missing"].map(because);
+    let reasons = ["oom", "host_stopped", "host_shutdown", "lease_expired", "workdir_missing"].map(because);
     let asked = [
         (OnDisconnect::Keep, RestartPolicy::Never),
         (OnDisconnect::Stop, RestartPolicy::Never),
         (OnDisconnect::Stop, RestartPolicy::OnFailure),
         (OnDisconnect::Stop, RestartPolicy::Always),
     ];
-    for exit in [exited(0), exited(3)].into_iter().chain(said) {
+    for exit in [exited(0), exited(3)].into_iter().chain(reasons) {
         for (on_disconnect, restart) in asked {
             let (runner, epoch) = place(lab, host, on_disconnect, restart);
             end(lab, host, (runner, epoch), exit.clone(), &[]);
-            // A runner that did not exit on its own resumes immediately, and waits the second time in a row.
+            // A runner that did not exit on its own restarts immediately; only the second such restart in a
+            // row is delayed.
             if let Ok(epoch) = lab.assign(runner, host) {
                 end(lab, host, (runner, epoch), exit.clone(), &[]);
             }
@@ -119,7 +126,7 @@ fn reported(lab: &mut Lab, host: HostId) {
     }
 }
 
-fn again_and_again(lab: &mut Lab, host: HostId) {
+fn restart_limit(lab: &mut Lab, host: HostId) {
     let (runner, mut epoch) = place(lab, host, OnDisconnect::Stop, RestartPolicy::OnFailure);
     for wait_ms in [1000, 2000, 4000] {
         end(lab, host, (runner, epoch), exited(3), &[]);
@@ -134,7 +141,7 @@ fn again_and_again(lab: &mut Lab, host: HostId) {
 }
 
 fn killed(lab: &mut Lab, host: HostId) {
-    // While it waits for the leftover processes of its last start to end.
+    // The first runner is killed while it waits for the leftover processes of its last start to end.
     let waits = place(lab, host, OnDisconnect::Stop, RestartPolicy::Always);
     end(lab, host, waits, exited(0), &["9 sh"]);
     lab.kill(&[waits.0], false).unwrap();
@@ -169,11 +176,12 @@ fn drained(lab: &mut Lab, p: HostId, q: HostId) {
     lab.cordon("h", false).unwrap();
 }
 
-/// The leader has waited out the silence of every earlier boot; returns how many runners that settles.
+/// Confirms every earlier boot of the host as over, and returns how many runners that proves dead.
 pub(super) fn confirmed(lab: &mut Lab, host: HostId) -> usize {
     let mut settled = 0;
     for old in query::earlier_boots(&lab.state, lab.state.host(host).unwrap()) {
-        // Also what apply refuses on a copied host, which a leader may have proposed before it knew of the copy.
+        // This includes runners that apply refuses on a cloned host, which a leader may propose before it
+        // knows of the clone.
         let mut waiting = query::reboot_waiting(&lab.state, host);
         waiting.retain(|line| lab.state.runner(line.runner).unwrap().marks.boot.unwrap().host_epoch == old);
         let runners = waiting.iter().map(|line| Covered { runner: line.runner, epoch: line.epoch }).collect();
@@ -202,7 +210,7 @@ fn rebooted(lab: &mut Lab, host: HostId) {
     (listed.pid, listed.started_at) = (0, None);
     connect(lab, host, "boot-q3", vec![listed]);
     lab.report(host, vec![lab.observed(ordered.0, ordered.1, 1, RunnerState::Running)]).unwrap();
-    // All that a host knows of an earlier boot is that it is over.
+    // The host cannot know what became of an earlier boot's runners, so its report proves nothing.
     end(lab, host, kept, because("host_rebooted"), &[]);
     assert!(confirmed(lab, host) >= 2);
     assert_eq!(lab.state.runner(ordered.0).unwrap().state, RunnerState::Running);
@@ -220,14 +228,14 @@ fn silent(lab: &mut Lab, p: HostId, q: HostId) {
     lab.maintenance(0).unwrap();
     lab.lease_bounded(p).unwrap();
     assert_eq!(lab.fence(q, HOLD_WAITED, &[closed.0]).unwrap(), [closed.0]);
-    // It had been done all the while.
+    // The fenced runner turns out to have finished by itself.
     let mut done = lab.observed(closed.0, closed.1, 3, RunnerState::Terminated);
     done.exit = Some(exited(0));
     connect(lab, q, "boot-q3", vec![done]);
     assert_eq!(lab.state.runner(closed.0).unwrap().state, RunnerState::Terminated);
 }
 
-/// After a restore, hosts have what the backup does not know.
+/// After a restore, hosts report runners that the backup does not know.
 fn recovered(lab: &mut Lab, p: HostId, q: HostId) {
     let (killed, twice) = (lab.launch("ends", 1)[0], lab.launch("ends", 1)[0]);
     let n = lab.state.incarnation() + 1;
@@ -235,18 +243,18 @@ fn recovered(lab: &mut Lab, p: HostId, q: HostId) {
     lab.system(Command::RaiseIncarnation(RaiseIncarnation { n, nonce: [6; 16], reason: "restore".into() }))
         .unwrap();
     lab.kill(&[killed], false).unwrap();
-    let stranger = lab.fresh_runner_id();
+    let unknown = lab.fresh_runner_id();
     let list =
-        [killed, twice, stranger].map(|runner| lab.observed(runner, lost(90_000), 3, RunnerState::Running));
+        [killed, twice, unknown].map(|runner| lab.observed(runner, lost(90_000), 3, RunnerState::Running));
     connect(lab, q, "boot-q3", list.to_vec());
     let elsewhere = lab.observed(twice, lost(90_001), 3, RunnerState::Running);
     connect(lab, p, "boot-listed", vec![elsewhere]);
     assert_eq!(lab.state.runner(twice).unwrap().host, Some(q));
     end(lab, q, (killed, lost(90_000)), because("killed"), &[]);
-    lab.restart(stranger).unwrap_err();
-    let adopt = AdoptRunner { runner: stranger.to_string(), project: "ends".parse().unwrap(), name: None };
+    lab.restart(unknown).unwrap_err();
+    let adopt = AdoptRunner { runner: unknown.to_string(), project: "ends".parse().unwrap(), name: None };
     lab.user(Command::AdoptRunner(adopt)).unwrap();
-    lab.restart(stranger).unwrap_err();
+    lab.restart(unknown).unwrap_err();
 }
 
 fn removed(lab: &mut Lab, host: HostId) {

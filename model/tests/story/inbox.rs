@@ -1,4 +1,5 @@
-//! Questions of a session with every kind of end, and a policy.
+//! The part of the fixed history (see `mod.rs`) in which a session asks questions that are closed in every
+//! possible way, and a policy answers one automatically.
 
 use stratavore_model::command::{AddPolicy, AnswerQuestion, OpenQuestion, RemovePolicy, SettleQuestion};
 use stratavore_model::inbox::QuestionContent;

@@ -1,5 +1,8 @@
-//! A fixed history in which every command succeeds at least once, some are refused, and time passes. What it leads to is
-//! recorded: as a digest for the state machine, as stored bytes for the log (P22). Append to a copy, never change it.
+//! A fixed history in which every command succeeds at least once, some are refused, and time passes. Its
+//! digest and its stored bytes are recorded, so that tests detect any change in what old entries do (rule P22
+//! in docs/protocol.md). Never change it: a new cluster version continues it in a new function. An epoch is
+//! one start of a runner. To fence a silent host is to declare its restartable runners dead, so that they can
+//! start elsewhere.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(dead_code, reason = "the log that is written once is that of the newest version")]
 
@@ -28,7 +31,7 @@ use super::lab::{HOLD_WAITED, LEASE_WAITED, Lab, admin, founded_by};
 /// The cluster version of the first release.
 const FIRST: u32 = 5;
 
-/// Everything that the first release knows.
+/// The history of the first release, with every command that it has.
 pub(crate) fn version_5() -> Lab {
     let mut lab = founded_by(FIRST, FIRST);
     one_node(&mut lab);
@@ -41,16 +44,16 @@ pub(crate) fn version_5() -> Lab {
     restore(&mut lab);
     audit(&mut lab);
     history(&mut lab);
-    mended(&mut lab);
+    past_bugs(&mut lab);
     lab
 }
 
-/// From where version 5 ends to what version 6 revised.
+/// The history of version 5, continued with an upgrade and everything that version 6 changed or added.
 pub(crate) fn version_6() -> Lab {
     let mut lab = version_5();
-    let owed = ends::under_way(&mut lab);
+    let outstanding = ends::under_way(&mut lab);
     upgrade(&mut lab, 6);
-    ends::story(&mut lab, owed);
+    ends::story(&mut lab, outstanding);
     time::story(&mut lab);
     sessions::life(&mut lab);
     placement::placement(&mut lab);
@@ -59,7 +62,7 @@ pub(crate) fn version_6() -> Lab {
     lab
 }
 
-/// Every node runs the program of that cluster version, and somebody finalizes it.
+/// Upgrades every node, and then raises (finalizes) the cluster version to `to`.
 fn upgrade(lab: &mut Lab, to: u32) {
     let nodes: Vec<_> = lab.state.nodes().filter(|node| !node.removed).map(|node| node.id).collect();
     for node in nodes {
@@ -70,7 +73,7 @@ fn upgrade(lab: &mut Lab, to: u32) {
     lab.user(Command::Finalize(Finalize { version: to })).unwrap();
 }
 
-fn mended(lab: &mut Lab) {
+fn past_bugs(lab: &mut Lab) {
     let record = lab.state.host_named(&"h".parse().unwrap()).unwrap();
     let (k, connection) = (record.id, record.connection);
     lab.connect(k, "boot-k1", connection + 1, vec![]);
@@ -83,7 +86,7 @@ fn mended(lab: &mut Lab) {
         let epoch = lab.assign(runner, k).unwrap();
         (runner, epoch)
     };
-    // P15: closed by force, with leftover processes.
+    // A lost runner is killed by force, and its host then reports leftover processes (rule P15).
     let (runner, epoch) = place(lab, OnDisconnect::Keep);
     lab.report(k, vec![lab.observed(runner, epoch, 1, RunnerState::Running)]).unwrap();
     lab.unreachable(k).unwrap();
@@ -92,19 +95,19 @@ fn mended(lab: &mut Lab) {
     left.exit = Some(Exit { leftovers: vec![String::from("7 sh")], ..Exit::default() });
     lab.report(k, vec![left]).unwrap();
     lab.reachable(k).unwrap();
-    // P8: placed while its host rebooted.
+    // A runner is placed while its host reboots (rule P8).
     let (runner, _) = place(lab, OnDisconnect::Stop);
     lab.connect(k, "boot-k2", connection + 2, vec![]);
-    // P2: a late word.
+    // A declaration of death is refused because it was made before the runner was placed (rule P2).
     let seen = Some(Epoch { incarnation: 0, index: 1 });
     lab.unreachable(k).unwrap();
-    let word = DeclareRunnerDead { runner: runner.to_string(), seen };
-    lab.user(Command::DeclareRunnerDead(word)).unwrap_err();
-    // P14: what is missing after a silence stays so.
+    let declare = DeclareRunnerDead { runner: runner.to_string(), seen };
+    lab.user(Command::DeclareRunnerDead(declare)).unwrap_err();
+    // A runner that its host does not list stays lost when the host is reachable again (rule P14).
     lab.connect(k, "boot-k2", connection + 3, vec![]);
     lab.unreachable(k).unwrap();
     lab.reachable(k).unwrap();
-    // P30: in flight when everything was lost.
+    // A start order is in flight when the cluster is restored (rule P30).
     place(lab, OnDisconnect::Stop);
     let n = lab.state.incarnation() + 1;
     lab.system(Command::RaiseIncarnation(RaiseIncarnation { n, nonce: [5; 16], reason: "restore".into() }))
@@ -115,7 +118,7 @@ fn history(lab: &mut Lab) {
     let upto = lab.state.segments().next_back().unwrap().last;
     let held = vec![Held { key: String::from("runner.a"), first: upto }];
     for relay in [None, Some(RelayCursor { upto, held })] {
-        // So small that launches are refused.
+        // The limit on the history's backlog is so small that launches are refused.
         let note = NoteHistory { upto: EventId::default(), at: lab.now, bytes_max: 1000, relay };
         lab.system(Command::NoteHistory(note)).unwrap();
     }
@@ -169,10 +172,10 @@ fn restore(lab: &mut Lab) {
     lab.user(Command::RemoveNode(RemoveNode { node: NodeId(1) })).unwrap();
     let keys = vec![(cut, Actor::Host(host)), ([62; 32], Actor::User("alice".parse().unwrap()))];
     lab.system(Command::CutKeys(CutKeys { keys })).unwrap();
-    let stranger = lab.fresh_runner_id();
+    let unknown = lab.fresh_runner_id();
     let epoch = Epoch { incarnation: 4, index: 9000 };
-    lab.connect(h, "boot-h", 2, vec![lab.observed(stranger, epoch, 3, RunnerState::Running)]);
-    let (runner, project, name) = (stranger.to_string(), "web".parse().unwrap(), "found".parse().unwrap());
+    lab.connect(h, "boot-h", 2, vec![lab.observed(unknown, epoch, 3, RunnerState::Running)]);
+    let (runner, project, name) = (unknown.to_string(), "web".parse().unwrap(), "found".parse().unwrap());
     lab.user(Command::AdoptRunner(AdoptRunner { runner, project, name: Some(name) })).unwrap();
 }
 

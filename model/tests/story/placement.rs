@@ -1,4 +1,4 @@
-//! Taints, countable resources and groups.
+//! The part of the fixed history (see `mod.rs`) about placement: taints, countable resources and groups.
 
 use std::sync::Arc;
 

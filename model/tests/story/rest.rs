@@ -1,4 +1,5 @@
-//! The parts of version 6 other than ends and time: cloned machines, and every command that no other part of this history uses.
+//! The part of the fixed history (see `mod.rs`) for the rest of cluster version 6: cloned machines, and every
+//! command that no other part uses.
 
 use stratavore_model::command::{
     ChangeCa, CutKeys, DeclareHostDead, DropHistory, EventRetention, Finalize, Joiner, LabelHost, NodeNote,
@@ -44,7 +45,7 @@ fn copied(lab: &mut Lab) {
         [kept, stopped, of_the_copy].map(|(runner, _)| lost(&lab.state, runner)),
         [false, false, true]
     );
-    // Nobody knows whether the copy is gone.
+    // The clone may still be running its runner, so the confirmation proves nothing dead.
     assert_eq!(confirmed(lab, host), 0);
 }
 
@@ -54,11 +55,11 @@ fn machines(lab: &mut Lab) {
     lab.user(Command::LabelHost(LabelHost { host: "doomed".into(), set, remove: vec![] })).unwrap();
     let present = lab.state.host(host).unwrap().spki;
     lab.as_host(host, Command::RegisterKey(RegisterKey { present, new: [78; 32] })).unwrap();
-    let goes_on = place(lab, host, OnDisconnect::Stop, RestartPolicy::Never).0;
+    let restarted = place(lab, host, OnDisconnect::Stop, RestartPolicy::Never).0;
     let ends = place(lab, host, OnDisconnect::Keep, RestartPolicy::Never).0;
     lab.unreachable(host).unwrap();
     lab.user(Command::DeclareHostDead(DeclareHostDead { host: "doomed".into(), seen: None })).unwrap();
-    let states = [goes_on, ends].map(|runner| lab.state.runner(runner).unwrap().state);
+    let states = [restarted, ends].map(|runner| lab.state.runner(runner).unwrap().state);
     assert_eq!(states, [RunnerState::Pending, RunnerState::Failed]);
     lab.system(Command::StopWaitingForHost(StopWaitingForHost { host, waited_ms: u64::MAX })).unwrap();
     let cut = vec![([78; 32], Actor::Host(host))];

@@ -1,4 +1,5 @@
-//! The life of a session, with every command about sessions and secrets.
+//! The part of the fixed history (see `mod.rs`) that uses every command about sessions, secrets, projects,
+//! users and schedules.
 
 use stratavore_model::command::{
     AdoptSession, CreateSchedule, DeleteSession, DropSessions, FireSchedule, JoinSession, Joiner,

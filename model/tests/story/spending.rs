@@ -1,4 +1,5 @@
-//! A session spends a budget, with every command about spending.
+//! The part of the fixed history (see `mod.rs`) in which a session spends a budget, with every command about
+//! spending.
 
 use stratavore_model::command::{ChargeUsage, RenewBudgets, ResetBudget, SetBudget, SetPrices, TrimSpending};
 use stratavore_model::spending::*;

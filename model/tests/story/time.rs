@@ -1,11 +1,12 @@
-//! Version 6's changes to time and to waiting runners: stamps, the reset, quotas, pins, `--no-queue`.
+//! The part of the fixed history (see `mod.rs`) for cluster version 6's changes to time and to waiting
+//! runners: timestamps, the clock reset, quotas, launches for a named host, and `--no-queue`.
 
 use stratavore_model::command::{EventRetention, Joiner, ResetClock, SetQuota, Trim};
 use stratavore_model::{Actor, Command, DAY_MS, Entry, HostId, Role, RunnerId};
 
 use super::super::lab::{Lab, admin};
 
-/// Adds it to the history of a cluster at version 6.
+/// Appends this part to the history of a cluster at version 6.
 pub(super) fn story(lab: &mut Lab) {
     wrong_clocks(lab);
     let host = joined(lab, "old-name");
@@ -28,7 +29,8 @@ pub(super) fn story(lab: &mut Lab) {
     lab.assign(pinned, again).unwrap();
 }
 
-/// The first node is gone by then, so the founder joins machines directly.
+/// Joins and connects a host. The system redeems the token, because `Lab::join_host` acts as node 1, which
+/// has been removed by now.
 pub(super) fn joined(lab: &mut Lab, name: &str) -> HostId {
     let (token, id) = (lab.token(Role::Host), lab.fresh_host_id());
     let joiner = Joiner::Host { id, name: Some(name.parse().unwrap()), labels: Default::default(), slots: 2 };
@@ -46,7 +48,7 @@ fn launched(lab: &mut Lab, host: &str, slots: u32) -> RunnerId {
     id
 }
 
-/// One part of a batch from a wrong clock, then a leader with a wrong clock, then the recovery.
+/// First one part of a batch has a wrong time, then the leader has, and then a user resets the clock.
 fn wrong_clocks(lab: &mut Lab) {
     let part = |at| {
         let quota = SetQuota { project: "web".parse().unwrap(), max_runners: 20 };

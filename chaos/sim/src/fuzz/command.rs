@@ -8,13 +8,13 @@ use clap::Args;
 
 use super::{ALL, Corpus, Effort, Failure, Target};
 
-/// Per target, where nothing is said.
+/// The time for each target when neither `--runs` nor `--seconds` is given.
 const SECONDS_DEFAULT: u64 = 10;
 
-/// What the command was given.
+/// The command-line arguments.
 #[derive(Debug, Args)]
 pub struct Arguments {
-    /// Only these (all otherwise).
+    /// The targets to run [default: all].
     #[arg(value_name = "TARGET", value_parser = names())]
     targets: Vec<String>,
     /// Inputs tried per target [default: as many as fit into --seconds].
@@ -41,9 +41,10 @@ fn names() -> Vec<&'static str> {
     ALL.iter().map(|target| target.name).collect()
 }
 
-/// Runs the command; whether everything held.
+/// Runs the command and returns whether every target passed.
 ///
 /// # Errors
+///
 /// When an input or a corpus cannot be read or written.
 pub fn run(arguments: &Arguments) -> anyhow::Result<bool> {
     if arguments.list {

@@ -1,4 +1,4 @@
-//! The inputs that are kept, a small file each, a directory per target.
+//! Stores the fuzzer's inputs: one directory for each target, and one small file for each input.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,13 +23,13 @@ pub struct Input {
 }
 
 impl Corpus {
-    /// Where they are committed.
+    /// The corpus in the repository.
     #[must_use]
     pub fn committed() -> Self {
         Self(Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus"))
     }
 
-    /// At any other place.
+    /// A corpus in another directory.
     #[must_use]
     pub fn at(path: &Path) -> Self {
         Self(path.to_owned())
@@ -48,9 +48,10 @@ impl Corpus {
         Ok(names)
     }
 
-    /// Everything that is kept for `target`, by name; nothing if there is no directory.
+    /// The stored inputs of `target`, sorted by name; none if it has no directory.
     ///
     /// # Errors
+    ///
     /// When a file cannot be read.
     pub fn of(&self, target: &Target) -> anyhow::Result<Vec<Input>> {
         let Ok(files) = self.0.join(target.name).read_dir() else { return Ok(Vec::new()) };
@@ -64,17 +65,19 @@ impl Corpus {
         Ok(inputs)
     }
 
-    /// Keeps an input that failed, for the regression that it is from now on.
+    /// Stores a failing input, so that every later run tries it as a regression test.
     ///
     /// # Errors
+    ///
     /// When it cannot be written.
     pub fn keep_failed(&self, target: &Target, bytes: &[u8]) -> anyhow::Result<PathBuf> {
         self.write(target, &format!("{FAILED}-{:016x}", hash(bytes)), bytes)
     }
 
-    /// Writes the examples of `target` anew; how many there are.
+    /// Writes the examples of `target` again, and returns their number.
     ///
     /// # Errors
+    ///
     /// When a file cannot be written.
     pub fn write_examples(&self, target: &Target) -> anyhow::Result<usize> {
         let examples = (target.examples)();

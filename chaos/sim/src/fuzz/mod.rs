@@ -15,7 +15,7 @@ pub use mutate::Form;
 pub use run::{Effort, Failure, Report, run};
 pub use targets::ALL;
 
-/// One reader of bytes.
+/// A fuzz target: one parser of external input, with its checks.
 #[derive(Debug, Clone, Copy)]
 pub struct Target {
     pub name: &'static str,
@@ -37,7 +37,7 @@ impl Target {
     }
 }
 
-/// FNV-1a: names inputs and kinds of results.
+/// The FNV-1a hash, used to name inputs and to distinguish kinds of results.
 pub(crate) fn hash(bytes: &[u8]) -> u64 {
     bytes
         .iter()

@@ -19,9 +19,9 @@ const PIECE_MAX: usize = 64;
 #[derive(Debug, Clone, Copy)]
 pub enum Form {
     Bytes,
-    /// With words that mean something.
+    /// Text, with keywords that the mutator inserts.
     Text(&'static [&'static str]),
-    /// One message: lengths are kept right.
+    /// A protobuf message; mutations keep its length prefixes correct.
     Protobuf,
 }
 
@@ -64,17 +64,17 @@ impl Mutator {
     }
 }
 
-/// One change without knowledge of the form.
+/// Makes one random change that ignores the format.
 pub(super) fn change_bytes(random: &mut Random, mut bytes: Vec<u8>, other: &[u8]) -> Vec<u8> {
-    const TELLING: [u8; 8] = [0, 1, 0x7f, 0x80, 0xff, b'\n', b'/', 0x1b];
+    const EDGE_VALUES: [u8; 8] = [0, 1, 0x7f, 0x80, 0xff, b'\n', b'/', 0x1b];
     let at = random.index(bytes.len() + 1);
     let end = at + random.index((bytes.len() - at).min(PIECE_MAX) + 1);
     match random.below(9) {
         0 => bytes.iter_mut().skip(at).take(1).for_each(|byte| *byte ^= 1 << random.below(8)),
         1 => bytes.iter_mut().skip(at).take(1).for_each(|byte| *byte = random.next().to_le_bytes()[0]),
         2 => {
-            let telling = random.pick(&TELLING).copied().unwrap_or_default();
-            bytes.iter_mut().skip(at).take(1).for_each(|byte| *byte = telling);
+            let edge = random.pick(&EDGE_VALUES).copied().unwrap_or_default();
+            bytes.iter_mut().skip(at).take(1).for_each(|byte| *byte = edge);
         }
         3 => drop(bytes.drain(at..end)),
         4 => {

@@ -1,10 +1,10 @@
-//! Changes to a protobuf message whose schema is not known: fields come, go, are repeated, moved and copied, at any depth,
-//! and every length stays right.
+//! Mutates a protobuf message without knowing its schema. Fields are added, removed, repeated, moved and
+//! copied at any depth, and every length prefix stays correct.
 
 use super::mutate::change_bytes;
 use crate::random::Random;
 
-/// Messages in messages that are looked into; more than any of ours has.
+/// The deepest nesting that is mutated; no message of the product is deeper.
 const DEPTH_MAX: usize = 12;
 
 const VARINT: u64 = 0;
@@ -13,7 +13,8 @@ const BYTES: u64 = 2;
 const FIXED32: u64 = 5;
 
 /// Boundary values.
-const TELLING: [u64; 10] = [0, 1, 2, 127, 65_536, 1 << 31, (1 << 32) - 1, 1 << 32, i64::MAX as u64, u64::MAX];
+const EDGE_VALUES: [u64; 10] =
+    [0, 1, 2, 127, 65_536, 1 << 31, (1 << 32) - 1, 1 << 32, i64::MAX as u64, u64::MAX];
 
 #[derive(Debug, Clone)]
 struct Field {
@@ -63,7 +64,7 @@ fn change_within(random: &mut Random, message: &[u8], other: &[u8], depth: usize
 fn change_value(random: &mut Random, value: &mut Value, other: &[u8], depth: usize) {
     match value {
         Value::Number(number) if random.chance(500) => {
-            *number = random.pick(&TELLING).copied().unwrap_or_default();
+            *number = random.pick(&EDGE_VALUES).copied().unwrap_or_default();
         }
         Value::Number(number) => *number = number.wrapping_add(random.below(5)).wrapping_sub(2),
         Value::Fixed(bytes) => {
@@ -75,7 +76,7 @@ fn change_value(random: &mut Random, value: &mut Value, other: &[u8], depth: usi
     }
 }
 
-/// Some value somewhere in the message, mostly one that holds no further ones.
+/// Picks a random value from the message, usually one that is not itself a message.
 fn leaf(random: &mut Random, message: &[u8], depth: usize) -> Option<Value> {
     let fields = parse(message)?;
     let value = &random.pick(&fields)?.value;

@@ -1,4 +1,5 @@
-//! Runs one target: first everything that is kept, then changed inputs until the effort is spent or one fails.
+//! Runs one fuzz target: first every stored input, then mutated inputs until one fails or the limit on runs
+//! or time is reached.
 
 use std::cell::RefCell;
 use std::collections::HashSet;
@@ -14,7 +15,8 @@ use anyhow::Context;
 use super::mutate::Mutator;
 use super::{Corpus, Target};
 
-/// Inputs that are changed further, the kept ones included; beyond it a new one takes the place of another.
+/// The size of the pool of inputs that are mutated further. When it is full, a new input replaces a random
+/// one.
 const POOL_MAX: usize = 4096;
 
 /// An input is mutated further up to this length, or up to twice the longest stored one: short inputs reach most results, and long ones
@@ -27,10 +29,10 @@ const SHORTER_TRIES: u32 = 20_000;
 /// An input that takes more processor time than this is one that an attacker would send repeatedly.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs between two looks at the clock.
-const BETWEEN_LOOKS: u64 = 256;
+/// The number of runs between two checks of the time limit.
+const RUNS_PER_TIME_CHECK: u64 = 256;
 
-/// How much is tried: whichever ends first.
+/// The limits of a run, which ends when it reaches either.
 #[derive(Debug, Clone, Copy)]
 pub struct Effort {
     pub runs: u64,
@@ -38,19 +40,19 @@ pub struct Effort {
     pub seed: u64,
 }
 
-/// An input under which something does not hold.
+/// An input that makes the target fail.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
     pub why: String,
     pub input: Vec<u8>,
-    /// Where it lies.
+    /// The file in which the input is stored.
     pub path: PathBuf,
 }
 
-/// What became of one target.
+/// The result of fuzzing one target.
 #[derive(Debug)]
 pub struct Report {
-    /// The kept inputs included.
+    /// The number of inputs tried, including the stored ones.
     pub runs: u64,
     pub took: Duration,
     /// Different kinds of results.
@@ -84,12 +86,12 @@ pub fn run(target: &Target, corpus: &Corpus, effort: Effort) -> anyhow::Result<R
         target.name
     );
     while fuzzing.runs < effort.runs {
-        if fuzzing.runs.is_multiple_of(BETWEEN_LOOKS) && began.elapsed() >= effort.time {
+        if fuzzing.runs.is_multiple_of(RUNS_PER_TIME_CHECK) && began.elapsed() >= effort.time {
             break;
         }
         let input = fuzzing.next_input();
         if let Err(why) = fuzzing.attempt(&input) {
-            let (input, why) = fuzzing.shorter(input, why);
+            let (input, why) = fuzzing.minimise(input, why);
             let path = corpus.keep_failed(target, &input)?;
             return Ok(report(&fuzzing, Some(Failure { why, input, path })));
         }
@@ -105,7 +107,7 @@ struct Fuzzing<'a> {
     bytes_max: usize,
     kinds: HashSet<u64>,
     runs: u64,
-    under_way: UnderWay,
+    current: CurrentInput,
 }
 
 impl<'a> Fuzzing<'a> {
@@ -117,7 +119,7 @@ impl<'a> Fuzzing<'a> {
             bytes_max: POOL_BYTES,
             kinds: HashSet::new(),
             runs: 0,
-            under_way: UnderWay::new(target)?,
+            current: CurrentInput::new(target)?,
         })
     }
 
@@ -130,7 +132,7 @@ impl<'a> Fuzzing<'a> {
     /// Remembers an input with a result of a new kind.
     fn attempt(&mut self, input: &[u8]) -> Result<(), String> {
         self.runs += 1;
-        self.under_way.note(input);
+        self.current.note(input);
         let kind = try_one(self.target, input)?;
         if input.len() > self.bytes_max || !self.kinds.insert(kind) {
             return Ok(());
@@ -144,7 +146,7 @@ impl<'a> Fuzzing<'a> {
         Ok(())
     }
 
-    fn shorter(&mut self, mut input: Vec<u8>, mut why: String) -> (Vec<u8>, String) {
+    fn minimise(&mut self, mut input: Vec<u8>, mut why: String) -> (Vec<u8>, String) {
         for _ in 0..SHORTER_TRIES {
             let changed = self.mutator.change(&input, &[]);
             if changed.len() < input.len()
@@ -159,7 +161,7 @@ impl<'a> Fuzzing<'a> {
 
 thread_local! {
     /// The panic messages of the current input; none while no target runs on this thread.
-    static SAID: RefCell<Option<String>> = const { RefCell::new(None) };
+    static PANIC_TEXT: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
 /// One input; the error is what the panic says.
@@ -168,21 +170,21 @@ fn try_one(target: &Target, input: &[u8]) -> Result<u64, String> {
     HOOK.call_once(|| {
         let before = take_hook();
         set_hook(Box::new(move |panic| {
-            let heard = SAID.with_borrow_mut(|said| {
-                said.as_mut().map(|said| said.push_str(&format!("{panic}\n"))).is_some()
+            let captured = PANIC_TEXT.with_borrow_mut(|text| {
+                text.as_mut().map(|text| text.push_str(&format!("{panic}\n"))).is_some()
             });
-            if !heard {
+            if !captured {
                 before(panic);
             }
         }));
     });
-    SAID.set(Some(String::new()));
-    let result = patiently(target, input);
-    let said = SAID.take().unwrap_or_default();
-    result.map_err(|slow| if said.is_empty() { slow } else { said.trim_end().to_owned() })
+    PANIC_TEXT.set(Some(String::new()));
+    let result = run_timed(target, input);
+    let text = PANIC_TEXT.take().unwrap_or_default();
+    result.map_err(|slow| if text.is_empty() { slow } else { text.trim_end().to_owned() })
 }
 
-fn patiently(target: &Target, input: &[u8]) -> Result<u64, String> {
+fn run_timed(target: &Target, input: &[u8]) -> Result<u64, String> {
     let attempt = || catch_unwind(AssertUnwindSafe(|| (target.run)(input))).map_err(|_| "a panic".to_owned());
     let began = Instant::now();
     let kind = attempt()?;
@@ -202,12 +204,12 @@ fn thread_time() -> Duration {
 }
 
 /// The current input, in a file that remains if it kills the whole process by endless recursion or by exhausting memory.
-struct UnderWay {
+struct CurrentInput {
     path: PathBuf,
     file: File,
 }
 
-impl UnderWay {
+impl CurrentInput {
     fn new(target: &Target) -> anyhow::Result<Self> {
         let thread = format!("{:?}", std::thread::current().id());
         let thread: String = thread.chars().filter(char::is_ascii_digit).collect();
@@ -224,7 +226,7 @@ impl UnderWay {
     }
 }
 
-impl Drop for UnderWay {
+impl Drop for CurrentInput {
     fn drop(&mut self) {
         fs::remove_file(&self.path).ok();
     }

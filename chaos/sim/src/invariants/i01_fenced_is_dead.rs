@@ -1,5 +1,7 @@
-//! I1, P7, P8: once a fence, a report, a reboot or anything else has settled an epoch, none of its processes is running; and two epochs
-//! of one runner never run concurrently.
+//! Checks that no runner runs twice (rules I1, P7, P8 in docs/protocol.md). An epoch is one start of a
+//! runner. Once the cluster considers an epoch settled (ended, with no process left), none of its processes
+//! may be running; and two epochs of one runner never run concurrently. A shim is the small process that
+//! supervises one runner and outlives the agent.
 
 use stratavore_agent::epoch::RunnerKey;
 use stratavore_model::{Epoch, HostState, LastStart, OnDisconnect, RunnerRecord, State};
@@ -9,24 +11,24 @@ use super::super::shim::Shim;
 use super::super::world::World;
 use super::{Found, Pair};
 
-/// An operator gave up the host with what ran there, or was closed before and may still run; the agent, told so, stops
-/// all (P18).
+/// Whether an operator removed the runner's host without proof that the runner is dead. It may then still run
+/// until its agent learns of the removal (rule P18), so the check exempts it.
 pub(super) fn is_given_up(state: &State, before: Option<&RunnerRecord>, after: &RunnerRecord) -> bool {
     let closed = before.filter(|before| !before.is_live() && !before.settled);
     let host = closed.and_then(|before| state.host(before.host?));
     let last =
         after.earlier.last().filter(|last| before.is_some_and(|before| before.epoch == Some(last.epoch)));
     after.reason == "lost_with_host"
-        || last.is_some_and(is_word_given)
+        || last.is_some_and(is_start_given_up)
         || host.is_some_and(|host| host.state == HostState::Removed)
 }
 
-/// The same check for a start that is followed by another.
-pub(super) fn is_word_given(start: &LastStart) -> bool {
+/// Whether an earlier start of a runner was given up together with its host.
+pub(super) fn is_start_given_up(start: &LastStart) -> bool {
     start.exit.reason == "lost_with_host"
 }
 
-/// Whether the step treats an epoch as having no running process.
+/// Returns the runner's previous record if this step frees the slot that its epoch occupied.
 fn left_behind<'a>(pair: &Pair<'a>) -> Option<&'a RunnerRecord> {
     let before = pair.before.filter(|before| before.occupies().is_some())?;
     let over = |after: &&RunnerRecord| after.epoch == before.epoch && after.occupies().is_some();
@@ -40,12 +42,13 @@ pub(super) fn check(world: &World, pair: &Pair<'_>, found: &mut Found) {
     for (machine, key) in world.running_epochs(pair.id) {
         let same = key.epoch().incarnation == epoch.incarnation && key.epoch().index == epoch.index;
         let subject = &world.machines[machine];
-        // P8 relies on deadlines: on a cloned machine that is out of contact, runners without one (`keep`, and everything on the only
+        // Proof of death relies on deadlines: on a cloned machine that is out of contact, runners without one (`keep`, and everything on the only
         // host) are not known to be running.
         let endless = subject.shims.get(&key).is_some_and(|shim| shim.timer_ns().is_none());
         let copied = subject.cloned
             && (endless || before.on_disconnect == OnDisconnect::Keep || is_brief(world, machine, &key));
-        // P12: a process that no local clock can end is fenced at the resource.
+        // A process that ignores SIGKILL is exempt: only the resource that it uses can lock it out (rule
+        // P12).
         let stuck = subject.shims.get(&key).is_some_and(|shim| shim.is_stuck());
         if same && !copied && !stuck && !subject.plan.weak {
             let why = pair.after.map(|after| after.reason.clone()).unwrap_or_default();
@@ -56,7 +59,8 @@ pub(super) fn check(world: &World, pair: &Pair<'_>, found: &mut Found) {
     }
 }
 
-/// P10: on a cloned machine, a runner that the clone was also given, before the clone was detected, may run for one lease.
+/// Whether the runner is on a cloned machine and has at most one lease left. Until the clone is detected,
+/// both machines may run it for that long (rule P10).
 fn is_brief(world: &World, machine: usize, key: &RunnerKey) -> bool {
     let subject = &world.machines[machine];
     let lease_ns = world.plan.lease.ttl_ms * MS;
@@ -64,13 +68,14 @@ fn is_brief(world: &World, machine: usize, key: &RunnerKey) -> bool {
     subject.cloned && timer_ns.is_some_and(|timer_ns| timer_ns <= subject.boottime_ns(world.now) + lease_ns)
 }
 
-/// At the moment at which a command is executed.
+/// Checks, when a command is executed, that no other epoch of its runner is running and that this one is
+/// still current.
 pub(super) fn check_start(world: &World, machine: usize, key: &RunnerKey, found: &mut Found) {
     let Ok(runner) = key.runner().parse() else { return };
     let record = world.log.mirror.runner(runner);
     for (there, other) in world.running_epochs(runner) {
         let epoch = Epoch { incarnation: other.epoch().incarnation, index: other.epoch().index };
-        let given_up = world.watched.given_up.contains(&(runner, epoch));
+        let given_up = world.checks.given_up.contains(&(runner, epoch));
         let stuck = world.machines[there].shims.get(&other).is_some_and(|shim| shim.is_stuck());
         let brief = there != machine && is_brief(world, there, &other);
         if (there, &other) != (machine, key) && !given_up && !stuck && !brief {
@@ -88,7 +93,7 @@ pub(super) fn check_start(world: &World, machine: usize, key: &RunnerKey, found:
     let of_now = key.epoch().incarnation == world.log.mirror.incarnation();
     let over = (present && record.occupies().is_none()) || (!present && (newer || of_now));
     let epoch = Epoch { incarnation: key.epoch().incarnation, index: key.epoch().index };
-    if of_now && over && !world.watched.given_up.contains(&(runner, epoch)) {
+    if of_now && over && !world.checks.given_up.contains(&(runner, epoch)) {
         let what =
             format!("{key} starts on {} although it is over in the state", world.machines[machine].name);
         found.push(("P10", what));

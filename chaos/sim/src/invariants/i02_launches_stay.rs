@@ -1,11 +1,11 @@
-//! I2: an acknowledged launch never vanishes.
+//! Checks that an acknowledged launch never vanishes (rule I2 in docs/protocol.md).
 
 use stratavore_model::{Command, DAY_MS, RunnerRecord, State};
 
 use super::super::world::World;
 use super::{Found, Pair, Step};
 
-/// How long an ended runner stays listed, by a time that no wrong clock can speed up.
+/// How long an ended runner stays in the state, measured so that no wrong clock can shorten it.
 const LISTED_MS: u64 = 7 * DAY_MS;
 
 pub(super) fn check(world: &World, step: &Step<'_>, pair: &Pair<'_>, found: &mut Found) {
@@ -21,7 +21,7 @@ fn is_old(runner: &RunnerRecord, after: &State) -> bool {
     ended.is_some_and(|ended| ended < after.clock().age.minus(LISTED_MS))
 }
 
-/// At the end everything that was promised is still known.
+/// Checks at the end that the state has every runner whose launch was acknowledged.
 pub(super) fn check_promised(world: &World, found: &mut Found) {
     let lost = world.clients.promised.iter().find(|id| world.log.mirror.runner(**id).is_none());
     if let Some(lost) = lost {

@@ -1,5 +1,6 @@
-//! I3: quota holds at every applied index. It may be lowered below its use; then no runner is admitted, and no runner starts that had a
-//! quota slot and had not used it.
+//! Checks that no project exceeds its runner quota at any log index (rule I3 in docs/protocol.md). A quota
+//! may be lowered below its use; then no further runner is admitted, and no runner that was admitted but is
+//! still waiting starts.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +16,7 @@ fn placed(state: &State, project: &ProjectName) -> u32 {
 }
 
 pub(super) fn check(world: &World, step: &Step<'_>, found: &mut Found) {
-    // Runners that a host lists after a recovery already exist (P30).
+    // Runners that a host lists after a recovery already exist (rule P30).
     if matches!(step.entry.command, Command::HostConnect(_)) {
         return;
     }
@@ -27,7 +28,7 @@ pub(super) fn check(world: &World, step: &Step<'_>, found: &mut Found) {
         if is > max && is > was {
             found.push(("I3", format!("project {name} has {is} of {max} runners at index {}", step.index)));
         }
-        if !places || world.watched.overfull.contains(name) {
+        if !places || world.checks.overfull.contains(name) {
             continue;
         }
         let (ran, run) = (placed(step.before, name), placed(after, name));
@@ -43,7 +44,7 @@ pub(super) fn note_listed(after: &State, step: &Step<'_>, overfull: &mut BTreeSe
         Command::SetQuota(set) => {
             overfull.remove(&set.project);
         }
-        // Before version 6 a lowered quota took no place back.
+        // Before cluster version 6, lowering a quota did not revoke the admission of waiting runners.
         Command::HostConnect(_) | Command::RaiseIncarnation(_) | Command::Finalize(_) => {
             let over = after.projects().filter(|project| after.admitted(&project.name) > project.max_runners);
             overfull.extend(over.map(|project| project.name.clone()));

@@ -1,8 +1,10 @@
-//! I5, P15: states move forward in (epoch, rank, rev), and epochs only grow.
+//! Checks that a runner's state only moves forward (rules I5, P15 in docs/protocol.md). An epoch is one start
+//! of a runner. Epochs only grow, and within one epoch neither the state's rank in the life cycle nor the
+//! report's revision (`rev`) decreases.
 
-use super::{Found, Pair, Watched};
+use super::{CheckState, Found, Pair};
 
-pub(super) fn check(watched: &Watched, pair: &Pair<'_>, found: &mut Found) {
+pub(super) fn check(checks: &CheckState, pair: &Pair<'_>, found: &mut Found) {
     let Some(after) = pair.after else { return };
     if let Some(before) = pair.before
         && before.epoch == after.epoch
@@ -18,7 +20,7 @@ pub(super) fn check(watched: &Watched, pair: &Pair<'_>, found: &mut Found) {
             found.push(("I5", what));
         }
     }
-    let newest = watched.newest.get(&pair.id);
+    let newest = checks.newest.get(&pair.id);
     if after.epoch.is_some() && newest > after.epoch.as_ref() {
         found.push(("P2", format!("{} went back to epoch {:?} from {newest:?}", pair.id, after.epoch)));
     }

@@ -1,4 +1,5 @@
-//! I9: a join token admits one key, also judging by the answers to the machines that presented it.
+//! Checks that a join token admits one key, also judging by the answers to the machines that presented it
+//! (rule I9 in docs/protocol.md).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! I10, P18: a removed host acts no more.
+//! Checks that the cluster accepts nothing from a host after its removal (rules I10, P18 in
+//! docs/protocol.md).
 
 use stratavore_model::{Actor, Command, Entry, HostId, HostState, Reply, State};
 

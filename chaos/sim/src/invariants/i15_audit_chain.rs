@@ -1,4 +1,5 @@
-//! I15: every event chains from the previous link, and the state has the last link.
+//! Checks the audit chain: each event carries a hash (link) that covers the previous event's, and the state
+//! stores the last one (rule I15 in docs/protocol.md).
 
 use super::{Found, Step};
 use stratavore_model::{CHAIN_START, State};

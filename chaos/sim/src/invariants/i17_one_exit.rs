@@ -1,4 +1,6 @@
-//! I17: the true exit status is observed once. An epoch that was closed without it may still get it later.
+//! Checks that the cluster records the true exit status of each start (epoch) of a runner, and never changes
+//! it once the runner is known to be dead (rule I17 in docs/protocol.md). An epoch that was closed without a
+//! status may still get it later.
 
 use super::super::world::World;
 use super::{Found, Pair};
@@ -8,7 +10,7 @@ pub(super) fn check(world: &World, pair: &Pair<'_>, found: &mut Found) {
     let Some(epoch) = after.epoch else { return };
     let exit = after.exit.as_deref();
     let (code, signal) = (exit.and_then(|exit| exit.code), exit.and_then(|exit| exit.signal));
-    if let Some(known) = world.watched.ends.get(&(pair.id, epoch)).filter(|known| known.settled) {
+    if let Some(known) = world.checks.ends.get(&(pair.id, epoch)).filter(|known| known.settled) {
         let same = known.state == after.state && known.code == code && known.signal == signal;
         if !same {
             let what = format!("{} {epoch} ended as {known:?} and then as {after:?}", pair.id);

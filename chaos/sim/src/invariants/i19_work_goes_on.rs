@@ -1,4 +1,5 @@
-//! I19, P9: restartable work stays ended only if its command or a person ended it; and work that they ended stays ended.
+//! Checks that a restartable runner stays ended only if its own command or a person ended it, and that the
+//! cluster does not restart a runner that they did end (rules I19, P9 in docs/protocol.md).
 
 use stratavore_model::command::Observation;
 use stratavore_model::{
@@ -30,23 +31,24 @@ pub(super) fn check(world: &World, step: &Step<'_>, pair: &Pair<'_>, found: &mut
     if !step.before.is_at(VERSION_6) {
         return;
     }
-    if let Some(why) = has_stopped_for_good(world, before, after) {
+    if let Some(why) = wrongly_ended(world, before, after) {
         found.push(("I19", format!("{} has ended for good: {why}", pair.id)));
     }
-    if let Some(why) = has_begun_again(world, step, before, after) {
+    if let Some(why) = wrongly_restarted(world, step, before, after) {
         found.push(("I19", format!("{} is started again: {why}", pair.id)));
     }
 }
 
-/// A runner that its machine or the cluster ended, according to their report or to what really happened.
-fn has_stopped_for_good(world: &World, before: &RunnerRecord, after: &RunnerRecord) -> Option<String> {
-    // P11: a runner that its host could not end unaided is kept.
+/// Returns the end reason if this step leaves a restartable runner ended although its machine or the cluster
+/// ended it.
+fn wrongly_ended(world: &World, before: &RunnerRecord, after: &RunnerRecord) -> Option<String> {
+    // A runner that its host cannot kill without contact is never restarted automatically (rule P11).
     let restartable = before.on_disconnect == OnDisconnect::Stop && after.want == Want::Run;
     // A runner that waits for its leftover processes continues once they have ended.
     let over = before.is_live() && after.state.is_ended() && !after.restart_wanted;
     let reason = after.exit.as_deref().map_or(after.reason.as_str(), |exit| exit.reason.as_str());
     let taken = world.taken.since(before.id, before.epoch).is_some();
-    // A command from after the restored state may have been a person's: FINDINGS.md, known.
+    // A stop order that a restore has lost may have come from a person; see the known limits in FINDINGS.md.
     let earlier = after.epoch.is_some_and(|epoch| epoch.incarnation < world.log.mirror.incarnation());
     let ordered = earlier && reason == "not_wanted";
     let not_its_own =
@@ -54,8 +56,8 @@ fn has_stopped_for_good(world: &World, before: &RunnerRecord, after: &RunnerReco
     (restartable && over && not_its_own).then(|| reason.to_owned())
 }
 
-/// A runner that a person or its own command ended, according to the machine that saw it.
-fn has_begun_again(
+/// Returns an explanation if this step restarts a runner that a person or its own command ended.
+fn wrongly_restarted(
     world: &World,
     step: &Step<'_>,
     before: &RunnerRecord,
@@ -66,7 +68,7 @@ fn has_begun_again(
     if asked || !wanted {
         return None;
     }
-    if world.watched.killed.contains(&after.id) {
+    if world.checks.killed.contains(&after.id) {
         return Some("somebody killed it");
     }
     let begins = before.state != RunnerState::Pending && after.state == RunnerState::Pending;
@@ -80,7 +82,7 @@ fn has_begun_again(
     stays.then_some("its command has ended by itself")
 }
 
-/// The code that its host reports.
+/// The exit code that this command reports for the runner, if the runner exited by itself.
 fn own_end(command: &Command, runner: &RunnerRecord) -> Option<i32> {
     let code = |observations: &[Observation]| {
         let mut own = observations.iter().filter(|o| o.runner == runner.id && Some(o.epoch) == runner.epoch);
@@ -97,16 +99,18 @@ fn own_end(command: &Command, runner: &RunnerRecord) -> Option<i32> {
 }
 
 /// What a person requests for a runner.
-pub(super) enum Said {
+pub(super) enum UserRequest {
     End,
     Start,
 }
 
 /// The request that this step carries out.
-pub(super) fn word_given(step: &Step<'_>, runner: RunnerId) -> Option<Said> {
+pub(super) fn user_request(step: &Step<'_>, runner: RunnerId) -> Option<UserRequest> {
     match (&step.entry.command, &step.outcome.reply) {
-        (Command::Kill(_), Reply::Stopping { runners }) if runners.contains(&runner) => Some(Said::End),
-        (_, Reply::Restarted(restarted)) if *restarted == runner => Some(Said::Start),
+        (Command::Kill(_), Reply::Stopping { runners }) if runners.contains(&runner) => {
+            Some(UserRequest::End)
+        }
+        (_, Reply::Restarted(restarted)) if *restarted == runner => Some(UserRequest::Start),
         _ => None,
     }
 }

@@ -1,5 +1,5 @@
-//! I21: an action that was reported as done has taken effect. Checked for the actions that people take when something is wrong: the
-//! remedy has to work.
+//! Checks that an action that was reported as done has taken effect (rule I21 in docs/protocol.md). Checked
+//! for the actions that people take when something is wrong: the remedy has to work.
 
 use stratavore_model::query::{resolve_host, resolve_runner};
 use stratavore_model::{Command, HostState, Reply, RunnerState, State, VERSION_6};
@@ -9,7 +9,7 @@ use super::p04_time::STAMP_AHEAD_MS;
 use super::{Found, Step};
 
 pub(super) fn check(step: &Step<'_>, after: &State, found: &mut Found) {
-    // An answer that is only repeated has no events.
+    // A retried request only gets its stored answer again, and causes no events.
     let repeated = step.outcome.events.is_empty();
     if repeated || step.outcome.reply.rejected().is_some() || !step.before.is_at(VERSION_6) {
         return;
@@ -65,7 +65,7 @@ fn undone(step: &Step<'_>, after: &State) -> Option<String> {
     }
 }
 
-/// When all clocks are right again and somebody has reset the time, it is right.
+/// Checks that the cluster's time is right once all clocks are right and a user has reset it.
 pub(super) fn check_time(world: &World, found: &mut Found) {
     let (now, right) = (world.log.mirror.now().0, world.wall(0));
     if now > right + STAMP_AHEAD_MS {

@@ -1,5 +1,6 @@
-//! The invariants, one file each, checked at every committed entry and every process start. The truth about processes comes from the
-//! machines, not from reports.
+//! The invariants, one file each, checked at every committed entry and every process start. The truth about
+//! processes comes from the simulated machines, not from their reports. An epoch is one start of a runner.
+//! File names and labels such as I1 and P4 are the numbers of rules in docs/protocol.md.
 
 mod i01_fenced_is_dead;
 mod i02_launches_stay;
@@ -36,8 +37,8 @@ use super::clock::Ns;
 use super::forgotten::FORGOTTEN;
 use super::world::World;
 
-/// The checks made for every seed, as the page of `sim` lists them.
-pub(super) const ASKED: &[(&str, &str)] = &[
+/// The checks made for every seed, as the summary lists them.
+pub(super) const CHECKED_RULES: &[(&str, &str)] = &[
     ("I1", "no process of a runner outlives its fence, its end or its replacement (P7, P8, P10)"),
     ("I2", "a launch that was acknowledged is never forgotten"),
     ("I3", "no project has more runners than its quota, at any committed entry"),
@@ -59,7 +60,7 @@ pub(super) const ASKED: &[(&str, &str)] = &[
     ("log", "no loop answers its own entries, and the model's own rules hold"),
 ];
 
-/// One committed entry, with the state before it; the state after it is the world's mirror.
+/// One committed entry, with the state before it; the state after it is `world.log.mirror`.
 #[derive(Debug)]
 pub(super) struct Step<'a> {
     pub(super) index: u64,
@@ -69,7 +70,7 @@ pub(super) struct Step<'a> {
     pub(super) changes: &'a Changes,
 }
 
-/// What was found broken.
+/// A violated invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Broken {
     /// The invariant or rule, as the protocol numbers it.
@@ -91,35 +92,36 @@ struct End {
 
 /// What the checks remember.
 #[derive(Debug, Default)]
-pub(super) struct Watched {
+pub(super) struct CheckState {
     pub(super) broken: Option<Broken>,
     pub(super) founded_at: u64,
-    /// The highest there was.
+    /// The highest incarnation so far. Each restore from a backup raises this number.
     pub(super) incarnation: u64,
-    /// P2: how often the command of an epoch was executed.
+    /// How often the command of an epoch was executed (rule P2 in docs/protocol.md).
     executed: BTreeMap<RunnerKey, u32>,
     ends: BTreeMap<(RunnerId, Epoch), End>,
     newest: BTreeMap<RunnerId, Epoch>,
-    /// P18: epochs that an operator abandoned with their host; these runners may restart although they may still be running there.
+    /// Epochs that an operator abandoned with their host; these runners may restart although they may still
+    /// be running there (rule P18).
     pub(super) given_up: BTreeSet<(RunnerId, Epoch)>,
-    /// I19: runners that a person has killed and that have not been restarted since.
+    /// Runners that a person has killed and that have not been restarted since (rule I19).
     killed: BTreeSet<RunnerId>,
-    /// P25: at which index each request launched.
+    /// At which index each request launched (rule P25).
     launched: BTreeMap<Uuid, u64>,
     /// When the cluster's time last jumped.
     pub(super) jumped_at: Option<Ns>,
-    /// I3: projects in which hosts have shown more than their quota since it was set.
+    /// Projects in which hosts have shown more than their quota since it was set (rule I3).
     overfull: BTreeSet<ProjectName>,
-    /// The present span of time, and the entries in it.
+    /// The start of the current time window, and the number of entries committed in it.
     pub(super) span: (Ns, u32),
     /// How often each kind of fault happened, and each kind of event.
     pub(super) faults: BTreeMap<&'static str, u64>,
     pub(super) tally: BTreeMap<&'static str, u64>,
     /// Entries since the whole state was checked.
-    unasked: u32,
+    since_full_check: u32,
 }
 
-impl Watched {
+impl CheckState {
     /// Commands executed.
     pub(super) fn starts(&self) -> u64 {
         self.executed.values().map(|times| u64::from(*times)).sum()
@@ -134,7 +136,7 @@ impl Watched {
     }
 }
 
-/// One runner in one step.
+/// A runner's record before and after one entry.
 struct Pair<'a> {
     id: RunnerId,
     before: Option<&'a RunnerRecord>,
@@ -144,15 +146,15 @@ struct Pair<'a> {
 type Found = Vec<(&'static str, String)>;
 
 impl World {
-    /// Something does not hold: the world stops here.
+    /// Records a violation, which stops the simulation.
     pub(super) fn broken(&mut self, rule: &'static str, what: String) {
         let at = self.now;
         self.note(|| format!("{rule} IS BROKEN: {what}"));
-        self.watched.broken.get_or_insert(Broken { rule, what, at });
+        self.checks.broken.get_or_insert(Broken { rule, what, at });
     }
 
     /// Ends the world with the first violation found.
-    fn say(&mut self, found: Found) {
+    fn report_first(&mut self, found: Found) {
         if let Some((rule, what)) = found.into_iter().next() {
             self.broken(rule, what);
         }
@@ -160,49 +162,50 @@ impl World {
 
     /// Checks everything that one entry can break.
     pub(super) fn check_step(&mut self, step: &Step<'_>) {
-        if let Some(what) = quiet::check(&mut self.watched.span, self.now, step) {
+        if let Some(what) = quiet::check(&mut self.checks.span, self.now, step) {
             return self.broken("quiet", what);
         }
         let recovers = matches!(step.entry.command, Command::RaiseIncarnation(_));
         if recovers || p04_time::has_jumped(self, step) {
-            self.watched.jumped_at = Some(self.now);
+            self.checks.jumped_at = Some(self.now);
         }
         if step.outcome.reply.rejected().is_some() && step.outcome.events.is_empty() {
-            self.refuse_acts_of_the_removed(step);
+            self.check_removed_hosts(step);
             return;
         }
         let mut found = Found::new();
         for (key, _) in step.changes.row_refs() {
             let RowKey::Runner(id) = key else { continue };
             let pair = Pair { id: *id, before: step.before.runner(*id), after: self.log.mirror.runner(*id) };
-            // A runner that a recovery recalls is not declared dead: its host may list it.
+            // A recovery puts runners back in doubt without declaring them dead: their hosts may still report
+            // them.
             if !matches!(step.entry.command, Command::RaiseIncarnation(_)) {
                 i01_fenced_is_dead::check(self, &pair, &mut found);
             }
             i02_launches_stay::check(self, step, &pair, &mut found);
             i04_capacity::check(self, step, &pair, &mut found);
-            i05_forward::check(&self.watched, &pair, &mut found);
+            i05_forward::check(&self.checks, &pair, &mut found);
             i17_one_exit::check(self, &pair, &mut found);
             i19_work_goes_on::check(self, step, &pair, &mut found);
             p25_launched_once::check(self, step, &pair, &mut found);
         }
         i03_quota::check(self, step, &mut found);
-        i03_quota::note_listed(&self.log.mirror, step, &mut self.watched.overfull);
+        i03_quota::note_listed(&self.log.mirror, step, &mut self.checks.overfull);
         i21_done::check(step, &self.log.mirror, &mut found);
         p04_time::check(self, step, &mut found);
         i15_audit_chain::check(step, &self.log.mirror, &mut found);
         self.remember(step);
-        self.refuse_acts_of_the_removed(step);
-        let whole = self.watched.unasked == 0;
-        self.watched.unasked = (self.watched.unasked + 1) % 32;
+        self.check_removed_hosts(step);
+        let whole = self.checks.since_full_check == 0;
+        self.checks.since_full_check = (self.checks.since_full_check + 1) % 32;
         model_rules::check(self, step, whole, &mut found);
-        self.say(found);
+        self.report_first(found);
     }
 
-    fn refuse_acts_of_the_removed(&mut self, step: &Step<'_>) {
+    fn check_removed_hosts(&mut self, step: &Step<'_>) {
         let mut found = Found::new();
         i10_removed_is_silent::check(step, &mut found);
-        self.say(found);
+        self.report_first(found);
     }
 
     fn remember(&mut self, step: &Step<'_>) {
@@ -210,27 +213,29 @@ impl World {
             let RowKey::Runner(id) = key else { continue };
             let launched = p25_launched_once::launches(step, *id);
             if let Some(request) = self.clients.asked.get(id).filter(|_| launched) {
-                self.watched.launched.entry(*request).or_insert(step.index);
+                self.checks.launched.entry(*request).or_insert(step.index);
             }
-            match i19_work_goes_on::word_given(step, *id) {
-                Some(i19_work_goes_on::Said::End) => _ = self.watched.killed.insert(*id),
-                Some(i19_work_goes_on::Said::Start) => _ = self.watched.killed.remove(id),
+            match i19_work_goes_on::user_request(step, *id) {
+                Some(i19_work_goes_on::UserRequest::End) => _ = self.checks.killed.insert(*id),
+                Some(i19_work_goes_on::UserRequest::Start) => _ = self.checks.killed.remove(id),
                 None => {}
             }
             let waited = step.before.runner(*id).is_some_and(|before| before.state == RunnerState::Pending);
             if waited && self.log.mirror.runner(*id).is_some_and(|after| after.state.is_placed()) {
-                self.forgive_unheard(*id);
+                self.exempt_unreachable(*id);
             }
             let Some(after) = self.log.mirror.runner(*id) else {
-                // I2 has checked that it was due.
+                // `i02_launches_stay` has already checked that the runner was old enough to be deleted.
                 self.clients.promised.retain(|promised| promised != id);
                 continue;
             };
-            if let Some(last) = after.earlier.last().filter(|last| i01_fenced_is_dead::is_word_given(last)) {
-                self.watched.given_up.insert((*id, last.epoch));
+            if let Some(last) =
+                after.earlier.last().filter(|last| i01_fenced_is_dead::is_start_given_up(last))
+            {
+                self.checks.given_up.insert((*id, last.epoch));
             }
             let Some(epoch) = after.epoch else { continue };
-            let newest = self.watched.newest.entry(*id).or_insert(epoch);
+            let newest = self.checks.newest.entry(*id).or_insert(epoch);
             *newest = (*newest).max(epoch);
             if after.state.is_ended() {
                 let exit = after.exit.as_deref();
@@ -240,90 +245,90 @@ impl World {
                     signal: exit.and_then(|exit| exit.signal),
                     settled: after.settled,
                 };
-                self.watched.ends.insert((*id, epoch), end);
+                self.checks.ends.insert((*id, epoch), end);
                 if i01_fenced_is_dead::is_given_up(&self.log.mirror, step.before.runner(*id), after) {
-                    self.watched.given_up.insert((*id, epoch));
+                    self.checks.given_up.insert((*id, epoch));
                 }
             }
         }
     }
 
-    /// Whom a node serves.
+    /// Checks that the node serves no removed host.
     pub(super) fn check_served(&mut self, node: usize) {
         let mut found = Found::new();
         i10_removed_is_silent::check_served(self, node, &mut found);
-        self.say(found);
+        self.report_first(found);
     }
 
-    /// A command is executed on a machine.
+    /// Runs the checks for a command that a machine executes.
     pub(super) fn check_start(&mut self, machine: usize, key: &RunnerKey) {
         let mut found = Found::new();
-        let times = self.watched.executed.entry(key.clone()).or_insert(0);
+        let times = self.checks.executed.entry(key.clone()).or_insert(0);
         *times += 1;
         p02_started_once::check(*times, key, &mut found);
         i01_fenced_is_dead::check_start(self, machine, key, &mut found);
-        self.say(found);
+        self.report_first(found);
     }
 
-    /// The leader appends an entry.
+    /// Runs the checks for an entry that the leader appends.
     pub(super) fn check_written(&mut self, entry: &Entry) {
         let mut found = Found::new();
         if let Some(leader) = self.log.leader {
             p04_time::check_written(self, leader, entry, &mut found);
         }
-        self.say(found);
+        self.report_first(found);
     }
 
-    /// Somebody was refused.
+    /// Runs the checks for a refusal that a client receives.
     pub(super) fn check_refused(&mut self, refusal: &i20_heard::Refusal<'_>) {
         let mut found = Found::new();
         i20_heard::check(self, refusal, &mut found);
-        self.say(found);
+        self.report_first(found);
     }
 
-    /// A machine was told that it has joined.
+    /// Runs the checks for a machine that is told it has joined.
     pub(super) fn check_joined(&mut self, redeem: &RedeemToken) {
         let mut found = Found::new();
         i09_token_admits_one::check(&mut self.clients.joined, redeem, &mut found);
-        self.say(found);
+        self.report_first(found);
     }
 
-    /// A user was told which runners were launched.
+    /// Runs the checks for the answer to a launch.
     pub(super) fn check_launched(&mut self, request: Uuid, runners: &[RunnerId]) {
         let mut found = Found::new();
         p25_launched_once::check_answer(&mut self.clients.launched, request, runners, &mut found);
-        self.say(found);
+        self.report_first(found);
     }
 
-    /// A leader answers a renewal.
-    pub(super) fn check_word(&mut self, node: usize, word: &RenewalReply) {
+    /// Runs the checks for a leader's answer to a lease renewal.
+    pub(super) fn check_renewal_reply(&mut self, node: usize, reply: &RenewalReply) {
         let mut found = Found::new();
-        if let RenewalReply::Grant(grant) = word {
+        if let RenewalReply::Grant(grant) = reply {
             p07_fence_or_grant::check(self, node, grant, &mut found);
-            *self.watched.tally.entry("host.paused").or_insert(0) += u64::from(grant.idle_renew_ms > 0);
+            *self.checks.tally.entry("host.paused").or_insert(0) += u64::from(grant.idle_renew_ms > 0);
         }
-        self.say(found);
+        self.report_first(found);
     }
 
-    /// What everybody was promised, at the end.
+    /// Runs the final checks, among them that everything acknowledged to a client still holds.
     pub(super) fn check_promises(&mut self) {
         let mut found = Found::new();
         i02_launches_stay::check_promised(self, &mut found);
         i20_heard::check_answered(self, &mut found);
         i21_done::check_time(self, &mut found);
         model_rules::check_whole(self, &mut found);
-        self.say(found);
+        self.report_first(found);
     }
 
-    /// An entry in the words of the product.
-    pub(super) fn tell_entry(&mut self, index: u64, entry: &Entry, outcome: &Outcome) {
+    /// Counts the entry's events and adds them to the event log.
+    pub(super) fn log_entry(&mut self, index: u64, entry: &Entry, outcome: &Outcome) {
         for event in &outcome.events {
-            *self.watched.tally.entry(event.kind.as_str()).or_insert(0) += 1;
+            *self.checks.tally.entry(event.kind.as_str()).or_insert(0) += 1;
         }
         if matches!((&entry.command, &outcome.reply), (Command::NoteForgotten(_), Reply::Host(_))) {
-            *self.watched.tally.entry(FORGOTTEN).or_insert(0) += 1;
+            *self.checks.tally.entry(FORGOTTEN).or_insert(0) += 1;
         }
-        if !self.story.is_told() {
+        if !self.story.is_recording() {
             return;
         }
         if let Some(code) = outcome.reply.rejected().map(|rejected| rejected.code.as_str()) {
@@ -339,8 +344,8 @@ impl World {
                 host.map(|host| host.name.to_string()).unwrap_or_default(),
                 event.reason.clone(),
             ];
-            let said: Vec<String> = words.into_iter().filter(|word| !word.is_empty()).collect();
-            self.note(|| format!("{index}: {} {}", event.kind.as_str(), said.join(" ")));
+            let parts: Vec<String> = words.into_iter().filter(|word| !word.is_empty()).collect();
+            self.note(|| format!("{index}: {} {}", event.kind.as_str(), parts.join(" ")));
         }
     }
 }

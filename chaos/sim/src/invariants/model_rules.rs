@@ -1,4 +1,5 @@
-//! The model's own checks of every step and every state (P3, P8, P9, P13, P22, P24, I9).
+//! Runs the invariant checks that the model crate itself defines for each step and for the whole state (rules
+//! P3, P8, P9, P13, P22, P24, I9 in docs/protocol.md).
 
 use stratavore_model::{Command, invariant};
 

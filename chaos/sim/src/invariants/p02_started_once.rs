@@ -1,4 +1,5 @@
-//! P2: an epoch is executed at most once, wherever.
+//! Checks that each start (epoch) of a runner is executed at most once, on any machine (rule P2 in
+//! docs/protocol.md).
 
 use stratavore_agent::epoch::RunnerKey;
 

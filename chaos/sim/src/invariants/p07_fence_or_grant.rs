@@ -1,5 +1,6 @@
-//! P7: from the moment at which a leader proposes a fence it grants that host nothing, until the entry is applied or its term
-//! is over.
+//! Checks that a leader grants a host no lease between proposing to fence it and applying that entry or
+//! losing its term (rule P7 in docs/protocol.md). To fence a silent host is to declare its restartable
+//! runners dead, so that they can start elsewhere.
 
 use stratavore_model::Command;
 use stratavore_proto::v1;

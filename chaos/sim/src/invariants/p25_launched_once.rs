@@ -1,4 +1,5 @@
-//! P25: one request launches once, however often and wherever it is asked again, and is always answered the same.
+//! Checks that one request launches once, however often and wherever it is asked again, and is always
+//! answered the same (rule P25 in docs/protocol.md).
 
 use std::collections::BTreeMap;
 
@@ -8,14 +9,15 @@ use uuid::Uuid;
 use super::super::world::World;
 use super::{Found, Pair, Step};
 
-/// Whether the step launches the runner; a host that lists one after a recovery brings it back and launches nothing.
+/// Whether the step launches the runner. A runner that reappears because its host reports it after a recovery
+/// does not count.
 pub(super) fn launches(step: &Step<'_>, runner: RunnerId) -> bool {
     matches!(step.entry.command, Command::Launch(_)) && step.before.runner(runner).is_none()
 }
 
 pub(super) fn check(world: &World, step: &Step<'_>, pair: &Pair<'_>, found: &mut Found) {
     let Some(request) = world.clients.asked.get(&pair.id).filter(|_| launches(step, pair.id)) else { return };
-    if let Some(first) = world.watched.launched.get(request).filter(|first| **first != step.index) {
+    if let Some(first) = world.checks.launched.get(request).filter(|first| **first != step.index) {
         let what = format!("request {request} launches at index {first} and, with {}, again", pair.id);
         found.push(("P25", what));
     }

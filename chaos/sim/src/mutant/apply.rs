@@ -1,4 +1,5 @@
-//! Mutant state machines: the product's own, fed something other than what was committed.
+//! Injects deliberate bugs (mutants) into the state machine. Each one runs the product's own `apply`, but
+//! gives it something other than the committed entry. `MUTANTS.md` describes them.
 
 use stratavore_model::command::{
     CreateToken, FenceHost, HostConnect, Launch, Observation, RedeemToken, SetQuota,
@@ -12,20 +13,21 @@ use uuid::Uuid;
 use super::super::founding::admin;
 use super::{CAN_BE_CHOSEN, Mutant, hosts};
 
-/// Size of a window counted in requests: as small relative to a world as a usual window is relative to a busy cluster.
+/// How many request ids the `DedupByCount` mutant remembers. It is tiny because a simulation makes few
+/// requests.
 const REMEMBERED: usize = 2;
 
-/// How much later than the key the use of a token is recorded, in ms.
+/// For how many ms after its first use the `TokenUsedLate` mutant still accepts a token.
 const USED_LATE_MS: u64 = 2_000;
 
-/// The replica that applies: replicas differ in inputs that apply must not use.
+/// What differs between the nodes that apply an entry. A correct `apply` uses none of it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Replica {
     pub(crate) number: usize,
     pub(crate) wall: Millis,
 }
 
-/// Applies as the product does, or with the mistake.
+/// Applies the entry as the product does, or with the mutant's bug.
 pub(crate) fn apply(
     mutant: Option<Mutant>,
     replica: Replica,
@@ -58,7 +60,7 @@ pub(crate) fn apply(
             let places = launch.ids.len();
             launch.ids.rotate_left(replica.number % places.max(1));
         }
-        (Mutant::AbsenceIsDeath, Command::HostConnect(hello)) => bury_absent(state, hello),
+        (Mutant::AbsenceIsDeath, Command::HostConnect(hello)) => report_absent_as_dead(state, hello),
         (Mutant::OldGeneration, Command::HostConnect(hello)) => {
             let known = state.host(hello.host).map(|host| host.boot_id.clone());
             hello.boot_id = known.filter(|boot| !boot.is_empty()).unwrap_or_else(|| hello.boot_id.clone());
@@ -66,8 +68,8 @@ pub(crate) fn apply(
         (Mutant::FenceWithoutEpoch, Command::FenceHost(fence)) => name_present(state, fence),
         (Mutant::QuotaAtProposal, Command::Launch(launch)) if launch.no_queue => {
             launch.no_queue = false;
-            let room = room_for(state, launch);
-            return apply_nth(state, changes, at, &entry, with_room(room, &entry), 1);
+            let room = quotas_for(state, launch);
+            return apply_nth(state, changes, at, &entry, with_raised_quota(room, &entry), 1);
         }
         (Mutant::TokenUsedLate, Command::RedeemToken(redeem)) => {
             if let Some(fresh) = unused_again(state, redeem) {
@@ -100,7 +102,7 @@ fn apply_nth(
 }
 
 /// Lists every absent runner as dead, regardless of what the sender had seen.
-fn bury_absent(state: &State, hello: &mut HostConnect) {
+fn report_absent_as_dead(state: &State, hello: &mut HostConnect) {
     let listed = |o: &Observation, runner, epoch| o.runner == runner && o.epoch == epoch;
     for runner in state.runners_on(hello.host) {
         let Some(epoch) = runner.epoch.filter(|_| runner.is_live()) else { continue };
@@ -120,7 +122,8 @@ fn bury_absent(state: &State, hello: &mut HostConnect) {
     }
 }
 
-/// Names the host and its runners as they are now, regardless of when they were unresponsive.
+/// Makes a fence (the entry that declares a silent host's runners dead) name their current starts instead of
+/// those that went silent.
 fn name_present(state: &State, fence: &mut FenceHost) {
     let Some(host) = state.host(fence.host).filter(|host| host.state != HostState::Removed) else { return };
     fence.host_epoch = host.host_epoch.or(host.fenced).unwrap_or(fence.host_epoch);
@@ -130,7 +133,7 @@ fn name_present(state: &State, fence: &mut FenceHost) {
     }
 }
 
-/// The latest time that a part of it carries.
+/// The latest timestamp of the entry and, if it is a batch, of its parts.
 fn newest(entry: &Entry) -> Millis {
     let Command::Batch(parts) = &entry.command else { return entry.at };
     parts.iter().map(|part| part.at).fold(entry.at, Millis::max)
@@ -149,19 +152,19 @@ fn is_forgotten(state: &State, entry: &Entry) -> bool {
 }
 
 /// The quota that admits the whole launch, and the current quota.
-fn room_for(state: &State, launch: &Launch) -> (SetQuota, SetQuota) {
+fn quotas_for(state: &State, launch: &Launch) -> (SetQuota, SetQuota) {
     let quota = |max_runners| SetQuota { project: launch.project.clone(), max_runners };
     let stands = state.project(&launch.project).map_or(0, |project| project.max_runners);
     let wanted = state.admitted(&launch.project) + u32::try_from(launch.ids.len()).unwrap_or(1);
     (quota(wanted.max(stands)), quota(stands))
 }
 
-fn with_room((wide, stands): (SetQuota, SetQuota), launch: &Entry) -> Vec<Entry> {
+fn with_raised_quota((wide, stands): (SetQuota, SetQuota), launch: &Entry) -> Vec<Entry> {
     let set = |quota| Entry { request_id: None, command: Command::SetQuota(quota), ..launch.clone() };
     vec![set(wide), launch.clone(), set(stands)]
 }
 
-/// A token like the one that another key has used just now.
+/// If another key has just used the token, returns the command that creates an unused copy of it.
 fn unused_again(state: &State, redeem: &RedeemToken) -> Option<CreateToken> {
     let token = state.token(redeem.token)?;
     let TokenState::Used { spki, at, .. } = &token.state else { return None };

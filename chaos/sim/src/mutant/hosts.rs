@@ -1,4 +1,5 @@
-//! Mutant handling of hosts that come back: the entry is altered before it is applied.
+//! Injects deliberate bugs (mutants) into the handling of hosts that reconnect or reboot, by altering an
+//! entry before it is applied. `MUTANTS.md` describes them.
 
 use stratavore_model::command::{Observation, Restart};
 use stratavore_model::{Command, Entry, RunnerRecord, State, Want};

@@ -1,4 +1,5 @@
-//! Leader mutants: wrappers that misuse the product's lease timers.
+//! Injects deliberate bugs (mutants) into the leader, by misusing the timers with which it measures how long
+//! each host has been silent. `MUTANTS.md` describes them.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use super::super::world::World;
 use super::Mutant;
 
 /// How often the timers are checked during a made-up silence, in ms: below every minimum gap after which they would restart.
-const LOOK_MS: u64 = 500;
+const TICK_MS: u64 = 500;
 
 impl World {
     /// Timers of a term that began at `began`; with a mutant, timers that have received nothing since their time zero.
@@ -22,7 +23,7 @@ impl World {
         let mut at = Moment::ZERO;
         while at < began {
             leases.on_tick(at, &self.nodes[node].state);
-            at += Duration::from_millis(LOOK_MS);
+            at += Duration::from_millis(TICK_MS);
         }
         leases
     }
@@ -35,7 +36,7 @@ impl World {
 
 impl Lead {
     /// Additional proposals from the timers that receive no renewals.
-    pub(crate) fn deaf_tick(&mut self, now: Moment, state: &State) -> Vec<Command> {
-        self.deaf.as_mut().map(|deaf| deaf.on_tick(now, state)).unwrap_or_default()
+    pub(crate) fn tick_unrenewed(&mut self, now: Moment, state: &State) -> Vec<Command> {
+        self.unrenewed.as_mut().map(|unrenewed| unrenewed.on_tick(now, state)).unwrap_or_default()
     }
 }

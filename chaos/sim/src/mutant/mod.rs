@@ -1,6 +1,7 @@
-//! Bugs that the simulation injects on purpose, one at a time, to see whether a check detects them: `MUTANTS.md`. None is in the
-//! product. [`apply`] alters the state machine's input, [`tables`] its output, [`leader`] the code around the lease timers, and the
-//! simulated links, disks and clocks check [`World::is`].
+//! Defines the mutants: bugs that the simulation injects on purpose, one at a time, to see whether a check
+//! detects them. `MUTANTS.md` describes each; none is in the product. [`apply`] alters the state machine's
+//! input, [`tables`] its output, [`leader`] the code around the lease timers, and the simulated links, disks
+//! and clocks check [`World::is`].
 
 mod apply;
 mod hosts;
@@ -13,14 +14,14 @@ pub(super) use apply::{Replica, apply};
 
 macro_rules! mutants {
     ($($(#[$doc:meta])* $variant:ident = $id:literal;)*) => {
-        /// One mistake.
+        /// One deliberate bug.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum Mutant {
             $($(#[$doc])* $variant,)*
         }
 
         impl Mutant {
-            /// Every mistake, in the order of `MUTANTS.md`.
+            /// Every mutant, in the order of `MUTANTS.md`.
             pub const ALL: &'static [Self] = &[$(Self::$variant,)*];
 
             /// As it is named in `MUTANTS.md`.
@@ -90,11 +91,11 @@ mutants! {
     NextTimeIn24Hours = "next-time-in-24-hours";
 }
 
-/// Whether this build can make mistakes at all.
+/// Whether this build can inject bugs.
 pub const CAN_BE_CHOSEN: bool = cfg!(any(test, feature = "mutants"));
 
 impl Mutant {
-    /// The mistake of this id.
+    /// The mutant with this id.
     #[must_use]
     pub fn named(id: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|mutant| mutant.id() == id)
@@ -106,13 +107,13 @@ impl Mutant {
         matches!(self, Self::TrimByTheHour)
     }
 
-    /// Whether only a change of the clocks shows it.
+    /// Whether only a daylight saving change reveals it.
     #[must_use]
     pub const fn takes_months(self) -> bool {
         matches!(self, Self::DayOf24Hours | Self::NextTimeIn24Hours)
     }
 
-    /// Whether it belongs to the worlds of [`crate::spending`]. Those come last.
+    /// Whether it belongs to the simulation in [`crate::spending`]. Those mutants come last in the list.
     #[must_use]
     pub const fn is_of_spending(self) -> bool {
         self as usize >= Self::ProxyWithoutDeadline as usize
@@ -120,7 +121,7 @@ impl Mutant {
 }
 
 impl World {
-    /// Whether this world makes the mistake.
+    /// Whether this simulation injects the bug.
     pub(super) fn is(&self, mutant: Mutant) -> bool {
         CAN_BE_CHOSEN && self.plan.mutant == Some(mutant)
     }

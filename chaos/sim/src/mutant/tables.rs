@@ -1,4 +1,5 @@
-//! Mutants that corrupt the tables: the product's apply runs, and then a table is altered.
+//! Injects deliberate bugs (mutants) that corrupt the state: the product's `apply` runs, and then a table is
+//! altered. `MUTANTS.md` describes them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

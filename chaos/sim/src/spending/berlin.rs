@@ -36,7 +36,7 @@ pub(super) fn half_past_two(day: u64) -> u64 {
     if day == CHANGE_DAYS[0] { change(day) } else { midnight(day) + 5 * HOUR / 2 }
 }
 
-/// Two instants have the same number if they lie in one period.
+/// Numbers the budget periods: two instants get the same number if they lie in the same period.
 pub(super) fn number(period: Period, at: u64) -> u64 {
     match period {
         Period::Total => 0,
@@ -48,7 +48,7 @@ pub(super) fn number(period: Period, at: u64) -> u64 {
     }
 }
 
-pub(super) fn told(at: u64) -> String {
+pub(super) fn format_time(at: u64) -> String {
     let ms = (at + offset(at)) % DAY_MS;
     format!(
         "day {} {:02}:{:02}:{:02}.{:03}",

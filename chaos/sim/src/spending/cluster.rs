@@ -1,4 +1,6 @@
-//! Simulates the nodes as one log with a leader that comes and goes, and users' requests to them.
+//! Simulates the nodes for the spending simulation, as one log with a leader that comes and goes, and users'
+//! requests to them. A grant is the part of a budget that a host may spend without asking the cluster. To
+//! fence a silent host is to declare its restartable runners dead, so that they can start elsewhere.
 
 use stratavore_model::command::{Assign, CreateSchedule, Placement, ResetBudget, SetBudget};
 use stratavore_model::{
@@ -11,16 +13,17 @@ use stratavore_scheduler::{View, plan};
 use super::Step;
 use super::berlin::ZONE;
 use super::host::PROGRAM;
-use super::judge::{Schedule, Times, Wish};
-use super::world::{Caller, DELAY_MAX, What, World};
+use super::judge::{BudgetSpec, Schedule, Times};
+use super::world::{Caller, DELAY_MAX, SimEvent, World};
 
 impl World {
     pub(super) fn has_leader(&self) -> bool {
         self.now >= self.elected_at
     }
 
-    /// The leader's loops.
-    pub(super) fn look(&mut self) -> Step {
+    /// Runs the leader's periodic work: it renews budgets, fires schedules, fences silent hosts and places
+    /// runners.
+    pub(super) fn leader_tick(&mut self) -> Step {
         if !self.has_leader() {
             return Ok(());
         }
@@ -29,7 +32,11 @@ impl World {
             || Some(RunnerId::from_random(std::array::from_fn(|_| random.next().to_le_bytes()[0])));
         let renewed = renewals(state, now).into_iter().map(Command::RenewBudgets);
         for command in renewed.chain(due(state, now, fresh_id)) {
-            self.send(What::Commit { command: Box::new(command), term: self.lab.term, decided_at: self.now });
+            self.send(SimEvent::Commit {
+                command: Box::new(command),
+                term: self.lab.term,
+                decided_at: self.now,
+            });
         }
         (0..self.hosts.len()).try_for_each(|host| self.fence(host))?;
         if self.lab.state.queue().len() > 0 {
@@ -69,66 +76,72 @@ impl World {
     }
 
     fn apply(&mut self, actor: Actor, command: Command) -> Option<Outcome> {
-        let command = self.as_applied(command)?;
+        let command = self.alter_command(command)?;
         let outcome = self.lab.apply(actor, None, command);
         for event in &outcome.events {
             self.note(event.kind.as_str(), event.reason.clone());
         }
-        // A node writes them down.
+        // A real node keeps the log and the changes on disk; dropping them saves memory.
         self.lab.log.clear();
         drop(self.lab.changes.take());
         Some(outcome)
     }
 
-    pub(super) fn reports(&mut self, caller: Caller, said: UsageReports) {
+    pub(super) fn reports(&mut self, caller: Caller, usage_reports: UsageReports) {
         if self.has_leader() {
-            let reports = Reports::new(self.hosts[caller.host].id, said.clone());
+            let reports = Reports::new(self.hosts[caller.host].id, usage_reports.clone());
             let commands = reports.commands(&self.lab.state, self.lab.now);
-            self.send(What::Charge(caller, said, commands));
+            self.send(SimEvent::Charge(caller, usage_reports, commands));
         }
     }
 
-    pub(super) fn charge(&mut self, caller: Caller, said: UsageReports, commands: Vec<Command>) -> Step {
+    pub(super) fn charge(
+        &mut self,
+        caller: Caller,
+        usage_reports: UsageReports,
+        commands: Vec<Command>,
+    ) -> Step {
         let host = self.hosts[caller.host].id;
         for command in commands {
             let is_hosts = matches!(command, Command::ChargeUsage(_));
             let actor = if is_hosts { Actor::Host(host) } else { Actor::Node(NodeId(1)) };
             self.apply(actor, command).map(|outcome| outcome.reply.into_result()).transpose()?;
         }
-        // Else the node has died with the answer.
+        // Without a leader, the node counts as having crashed before it could answer.
         if self.has_leader() {
-            let answer = Reports::new(host, said).answer(&self.lab.state, self.lab.now);
-            self.send(What::Answer { caller, answer: self.as_heard(answer), given_at: self.now });
+            let answer = Reports::new(host, usage_reports).answer(&self.lab.state, self.lab.now);
+            self.send(SimEvent::Answer { caller, answer: self.alter_answer(answer), given_at: self.now });
         }
         Ok(())
     }
 
-    pub(super) fn add_budget(&mut self, wish: Wish) -> Step {
-        let amount = wish.amount;
-        self.judge.wishes.push(wish);
-        self.set_budget(self.judge.wishes.len() - 1, amount)
+    pub(super) fn add_budget(&mut self, budget: BudgetSpec) -> Step {
+        let amount = budget.amount;
+        self.judge.budget_specs.push(budget);
+        self.set_budget(self.judge.budget_specs.len() - 1, amount)
     }
 
-    pub(super) fn set_budget(&mut self, wish: usize, amount: u64) -> Step {
-        let Wish { scope, period, unit, action, .. } = self.judge.wishes[wish].clone();
+    pub(super) fn set_budget(&mut self, budget: usize, amount: u64) -> Step {
+        let BudgetSpec { scope, period, unit, action, .. } = self.judge.budget_specs[budget].clone();
         self.note("budget set", format!("{scope} {period:?} {amount} {unit:?} {action:?}"));
         let (time_zone, window) = (ZONE.into(), window(period, ZONE, self.lab.now)?);
         let set = SetBudget { scope, period, unit, amount, action: Some(action), time_zone, window };
         self.lab.user(Command::SetBudget(set))?;
-        self.judge.changed(wish, amount, self.now);
+        self.judge.changed(budget, amount, self.now);
         Ok(())
     }
 
-    pub(super) fn reset_budget(&mut self, wish: usize) -> Step {
-        let Wish { scope, period, unit, .. } = self.judge.wishes[wish].clone();
+    pub(super) fn reset_budget(&mut self, budget: usize) -> Step {
+        let BudgetSpec { scope, period, unit, .. } = self.judge.budget_specs[budget].clone();
         self.note("budget reset", format!("{scope} {period:?} {unit:?}"));
         let reset = ResetBudget { scope, period: Some(period), unit: Some(unit), remove: false };
         self.lab.user(Command::ResetBudget(reset))?;
-        self.judge.was_reset(wish, self.now);
+        self.judge.was_reset(budget, self.now);
         Ok(())
     }
 
-    /// The scope of the new session; none if it is refused, as when a budget that stops is spent.
+    /// Launches a session and returns its budget scope; `None` if the launch is refused, for example by a
+    /// spent budget.
     pub(super) fn launch(&mut self, project: &str) -> Option<String> {
         let mut launch = self.lab.launch_command(project, 1);
         (launch.spec.on_disconnect, launch.spec.hold_ms) = (OnDisconnect::Stop, self.hold);

@@ -1,4 +1,7 @@
-//! A simulated host: programs that send requests, the proxy that admits them, and the agent that reports usage.
+//! A simulated host for the spending simulation: programs that send requests to a model provider, the proxy
+//! that admits them against their budgets, and the agent that reports usage. A grant is the part of a budget
+//! that a host may spend without asking the cluster. A mutant is a bug that the simulation injects on
+//! purpose.
 
 use std::cell::Cell;
 use std::path::PathBuf;
@@ -14,24 +17,24 @@ use stratavore_proxy::{Clocks, Dir, Reporter, Route};
 use uuid::Uuid;
 
 use super::judge::Spender;
-use super::world::{Caller, SECOND, What, World};
+use super::world::{Caller, SECOND, SimEvent, World};
 use super::{Step, broken};
 use crate::Mutant;
 use crate::clock::Clock;
 
 pub(super) const PROGRAM: &str = "program:agent";
-/// As the agent: between two reports, and until it gives a call up.
+/// The agent's interval between usage reports, and its timeout for one such call.
 const ROUND: u64 = 2 * SECOND;
 const CALL: u64 = 5 * SECOND;
-/// What a clock shows when its machine is up.
+/// What a host's clock shows right after it has booted.
 const BOOTED: u64 = 10 * SECOND;
 
 thread_local! {
     /// For the current host and runner: the time since boot, the wall clock, and whether the runner's deadline has passed.
-    static SEEN: Cell<(u64, u64, bool)> = const { Cell::new((0, 0, false)) };
+    static CURRENT_CLOCKS: Cell<(u64, u64, bool)> = const { Cell::new((0, 0, false)) };
 }
 
-const CLOCKS: Clocks = Clocks { boot_ms: || SEEN.get().0, unix_ms: || SEEN.get().1 };
+const CLOCKS: Clocks = Clocks { boot_ms: || CURRENT_CLOCKS.get().0, unix_ms: || CURRENT_CLOCKS.get().1 };
 
 /// The behaviour of a project's sessions; each value is a maximum, and the actual one varies.
 #[derive(Debug, Clone, Copy)]
@@ -69,19 +72,19 @@ pub(super) struct Host {
     pub(super) starts: Vec<Start>,
 }
 
-/// One epoch of a session.
+/// One start (epoch) of a session.
 #[derive(Debug)]
 pub(super) struct Start {
     runner: RunnerId,
     pub(super) spender: Spender,
     program: Program,
-    /// The agent's, and the proxy's. Each is recreated when its process restarts.
+    /// The agent's and the proxy's state for this start. Each is recreated when its process restarts.
     reporter: Option<Reporter>,
     process: Option<Arc<Runner>>,
     /// The time of the cluster's last answer. The program starts with the first answer.
     heard_at: Option<u64>,
     asks_at: u64,
-    looks_at: u64,
+    admits_at: u64,
     waiting: Vec<Ticket>,
     running: Vec<Running>,
     /// Its deadline has passed. Its leftover processes still send requests until the agent learns of that.
@@ -98,7 +101,7 @@ struct Running {
 }
 
 impl Start {
-    pub(super) fn waits_with(&self) -> Vec<u64> {
+    pub(super) fn waiting_inputs(&self) -> Vec<u64> {
         self.waiting.iter().map(|ticket| ticket.estimate.input).collect()
     }
 
@@ -135,7 +138,7 @@ impl Host {
     }
 
     fn show_clocks(&self, now: u64, is_over: bool) {
-        SEEN.set((self.clock.at(now), now.saturating_add_signed(self.wall_ahead_ms), is_over));
+        CURRENT_CLOCKS.set((self.clock.at(now), now.saturating_add_signed(self.wall_ahead_ms), is_over));
     }
 
     pub(super) fn kill_agent(&mut self, back_at: u64) {
@@ -143,7 +146,7 @@ impl Host {
         self.starts.iter_mut().for_each(|start| start.reporter = None);
     }
 
-    /// The old process finishes its requests.
+    /// Replaces the proxy process. The old one finishes its running requests.
     pub(super) fn upgrade_proxy(&mut self) {
         self.starts.iter_mut().for_each(|start| start.process = None);
     }
@@ -170,7 +173,8 @@ impl Host {
     }
 }
 
-/// A process that is killed writes nothing more, and one that is dropped does.
+/// Reads a runner's files, so that they can be put back after simulating a kill: the proxy's values write to
+/// disk when dropped, which a killed process would not.
 fn files_of(dir: &Dir, runner: &str) -> io::Result<Vec<(PathBuf, Vec<u8>)>> {
     let paths = dir.0.join("routes").join(runner).read_dir()?.map(|file| file.map(|file| file.path()));
     paths.map(|path| path.and_then(|path| Ok((path.clone(), fs::read(path)?)))).collect()
@@ -216,7 +220,7 @@ impl World {
             let output = self.random.between(start.program.output / 2, start.program.output + 1);
             entry.follow(Some(format!("data: {{\"usage\":{{\"output_tokens\":{output}}}}}\n\n").as_bytes()));
             self.judge.answer(&start.spender, output, sent_at)?;
-            start.looks_at = self.now;
+            start.admits_at = self.now;
             if self.random.chance(start.program.ends) {
                 start.end();
             } else if self.random.chance(start.program.idles) {
@@ -233,7 +237,8 @@ impl World {
             return Ok(());
         }
         let load = || {
-            Runner::load(&self.hosts[at].dir, &start.spender.name, |_, _| SEEN.get().2, CLOCKS).map(Arc::new)
+            Runner::load(&self.hosts[at].dir, &start.spender.name, |_, _| CURRENT_CLOCKS.get().2, CLOCKS)
+                .map(Arc::new)
         };
         let runner = start.process.take().or_else(load).ok_or_else(no_route)?;
         start.process = Some(Arc::clone(&runner));
@@ -244,16 +249,16 @@ impl World {
             estimate: Tokens { input: self.random.between(input / 2, input + 1), ..Tokens::default() },
             output_max: if self.is(Mutant::RunningIsFree) { 0 } else { output },
         });
-        (start.asks_at, start.looks_at) = (self.now + self.random.below(pause_ms), self.now);
+        (start.asks_at, start.admits_at) = (self.now + self.random.below(pause_ms), self.now);
         Ok(())
     }
 
-    /// The proxy looks more often than this, and finds the same.
+    /// Lets the proxy decide on the waiting requests. The real proxy checks more often, with the same result.
     fn admit(&mut self, start: &mut Start) -> Step {
-        if self.now < start.looks_at {
+        if self.now < start.admits_at {
             return Ok(());
         }
-        start.looks_at = self.now + ROUND;
+        start.admits_at = self.now + ROUND;
         let name = &start.spender.name;
         for ticket in std::mem::take(&mut start.waiting) {
             match ticket.admit(0)? {
@@ -286,7 +291,7 @@ impl World {
         Ok(())
     }
 
-    /// The supervisor's work, as far as spending depends on it.
+    /// Does the part of the agent's work that spending depends on: it connects, and starts and ends runners.
     fn follow_orders(&mut self, at: usize) -> Step {
         let (host, lab) = (&mut self.hosts[at], &mut self.lab);
         let id = host.id;
@@ -299,21 +304,22 @@ impl World {
                 Command::NotePrograms(NotePrograms { host: id, features: vec![PROGRAM.into()] }),
             )?;
         }
-        let (mut said, mut new) = (Vec::new(), Vec::new());
+        let (mut observations, mut new) = (Vec::new(), Vec::new());
         for runner in lab.state.runners_on(id) {
             let Some(epoch) = runner.epoch else { continue };
             let start =
                 host.starts.iter().find(|start| (start.runner, start.spender.epoch) == (runner.id, epoch));
             if runner.state == RunnerState::Starting {
-                said.push(lab.observed(runner.id, epoch, 1, RunnerState::Running));
+                observations.push(lab.observed(runner.id, epoch, 1, RunnerState::Running));
                 new.extend(runner.spec.session.as_ref().map(|session| (runner.clone(), session.id, epoch)));
             } else if start.map_or_else(|| self.random.chance(40), |start| start.has_ended) {
                 let exit = Some(Exit { code: Some(0), reason: "exited".into(), ..Exit::default() });
-                said.push(Observation { exit, ..lab.observed(runner.id, epoch, 2, RunnerState::Terminated) });
+                observations
+                    .push(Observation { exit, ..lab.observed(runner.id, epoch, 2, RunnerState::Terminated) });
             }
         }
-        if !said.is_empty() {
-            lab.report(id, said)?;
+        if !observations.is_empty() {
+            lab.report(id, observations)?;
         }
         new.into_iter().try_for_each(|(runner, session, epoch)| self.start(at, &runner, session, epoch))
     }
@@ -325,9 +331,9 @@ impl World {
         };
         self.note("start", format!("of {name} on host-{at}"));
         self.lab.as_node(Command::JoinSession(JoinSession { session, epoch, after: None }))?;
-        let (host, told) =
+        let (host, wire_epoch) =
             (&mut self.hosts[at], v1::Epoch { incarnation: epoch.incarnation, index: epoch.index });
-        host.dir.save(&name, &Route::new(&session.to_string(), told, &project, "host")?)?;
+        host.dir.save(&name, &Route::new(&session.to_string(), wire_epoch, &project, "host")?)?;
         let scopes = scopes(&project, &runner.created_by, session);
         host.starts.push(Start {
             runner: runner.id,
@@ -337,7 +343,7 @@ impl World {
             process: None,
             heard_at: None,
             asks_at: 0,
-            looks_at: 0,
+            admits_at: 0,
             waiting: Vec::new(),
             running: Vec::new(),
             is_over: false,
@@ -347,7 +353,7 @@ impl World {
         Ok(())
     }
 
-    /// As the agent's loop: one call at a time.
+    /// Sends a usage report when one is due. As in the real agent, only one call is in flight.
     fn report(&mut self, at: usize) -> Step {
         let (now, keeps_grants) = (self.now, self.is(Mutant::ReturnedGrantIsUsed));
         let host = &mut self.hosts[at];
@@ -359,19 +365,22 @@ impl World {
         if host.starts.is_empty() || !is_due {
             return Ok(());
         }
-        let mut said = UsageReports { reports: Vec::new(), prices_version: host.dir.prices().version };
+        let mut usage_reports =
+            UsageReports { reports: Vec::new(), prices_version: host.dir.prices().version };
         for start in &mut host.starts {
             let name = &start.spender.name;
             let reporter = start.reporter.take().or_else(|| Reporter::with_clocks(&host.dir, name, CLOCKS));
             let files = if keeps_grants { files_of(&host.dir, name)? } else { Vec::new() };
-            said.reports.push(start.reporter.insert(reporter.ok_or_else(no_route)?).report(start.has_ended)?);
+            usage_reports
+                .reports
+                .push(start.reporter.insert(reporter.ok_or_else(no_route)?).report(start.has_ended)?);
             put_back(files)?;
         }
         host.calling = Some(host.starts.iter().map(|start| start.spender.name.clone()).collect());
         (host.calls, host.round_at) = (host.calls + 1, now + CALL);
         let caller = Caller { host: at, call: host.calls };
         if now >= host.cut_until {
-            self.send(What::Reports(caller, said));
+            self.send(SimEvent::Reports(caller, usage_reports));
         }
         Ok(())
     }
@@ -388,7 +397,7 @@ impl World {
                 continue;
             };
             if terms.known {
-                (start.heard_at, start.looks_at) = (Some(given_at), now);
+                (start.heard_at, start.admits_at) = (Some(given_at), now);
             }
             start.reporter.as_mut().map_or(Ok(()), |reporter| reporter.accept(terms))?;
         }

@@ -1,4 +1,5 @@
-//! Checks spending as a user would, against the provider's own count and a calendar.
+//! Checks the cluster's bill, budgets and schedules as a user would, against the model provider's own count
+//! and a calendar. A grant is the part of a budget that a host may spend without asking the cluster.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,7 @@ use uuid::Uuid;
 
 use super::{Step, berlin, broken};
 
-/// Millionths of a dollar for a token in and out, and the same as a price list.
+/// The price of an input and an output token in millionths of a dollar, and the same as a price list.
 const PRICE: [u64; 2] = [2, 10];
 pub(super) const PRICES: &str = "{date: 2027-01-01, models: {m: {input: 2, output: 10}}}";
 
@@ -36,9 +37,9 @@ impl Spender {
     }
 }
 
-/// A budget as people have set it.
+/// A budget as a user has set it.
 #[derive(Debug, Clone)]
-pub(super) struct Wish {
+pub(super) struct BudgetSpec {
     pub(super) scope: String,
     pub(super) period: Period,
     pub(super) unit: Unit,
@@ -46,7 +47,7 @@ pub(super) struct Wish {
     pub(super) amount: u64,
 }
 
-impl Wish {
+impl BudgetSpec {
     fn binds(&self, spender: &Spender) -> bool {
         self.action != Action::Warn
             && spender.scopes.contains(&self.scope)
@@ -62,11 +63,11 @@ impl Wish {
 /// One period of one budget.
 #[derive(Debug, Default)]
 struct Account {
-    /// A host that is cut off does not hear that it was lowered.
+    /// The highest amount in this period; a disconnected host does not learn that it was lowered.
     highest: u64,
     resets: u64,
     spent: u64,
-    /// The longest answer of each spender.
+    /// The cost of each spender's longest answer. Each spender may overrun the budget by one answer.
     answers: BTreeMap<String, u64>,
 }
 
@@ -110,7 +111,7 @@ pub(super) struct Schedule {
 
 #[derive(Debug, Default)]
 pub(super) struct Judge {
-    pub(super) wishes: Vec<Wish>,
+    pub(super) budget_specs: Vec<BudgetSpec>,
     /// By the index of the budget and the number of the period.
     accounts: BTreeMap<(usize, u64), Account>,
     /// Requests, tokens and millionths of a dollar, by project and whether a subscription covers them.
@@ -121,33 +122,34 @@ pub(super) struct Judge {
 }
 
 impl Judge {
-    fn account(&mut self, wish: usize, at: u64) -> &mut Account {
-        let Wish { period, amount, .. } = self.wishes[wish];
+    fn account(&mut self, budget: usize, at: u64) -> &mut Account {
+        let BudgetSpec { period, amount, .. } = self.budget_specs[budget];
         let fresh = || Account { highest: amount, ..Account::default() };
-        self.accounts.entry((wish, berlin::number(period, at))).or_insert_with(fresh)
+        self.accounts.entry((budget, berlin::number(period, at))).or_insert_with(fresh)
     }
 
-    pub(super) fn changed(&mut self, wish: usize, amount: u64, now: u64) {
-        let account = self.account(wish, now);
+    pub(super) fn changed(&mut self, budget: usize, amount: u64, now: u64) {
+        let account = self.account(budget, now);
         account.highest = account.highest.max(amount);
-        self.wishes[wish].amount = amount;
+        self.budget_specs[budget].amount = amount;
     }
 
-    pub(super) fn was_reset(&mut self, wish: usize, now: u64) {
-        self.account(wish, now).resets += 1;
+    pub(super) fn was_reset(&mut self, budget: usize, now: u64) {
+        self.account(budget, now).resets += 1;
     }
 
     /// What the provider has counted in the present period.
-    pub(super) fn spent(&mut self, wish: usize, now: u64) -> u64 {
-        self.account(wish, now).spent
+    pub(super) fn spent(&mut self, budget: usize, now: u64) -> u64 {
+        self.account(budget, now).spent
     }
 
     /// The provider accepts a request from a host that last heard from the cluster at `heard_at`.
     pub(super) fn request(&mut self, spender: &Spender, input: u64, now: u64, heard_at: u64) -> Step {
-        let is_over =
-            |wish: &&Wish| berlin::number(wish.period, heard_at) != berlin::number(wish.period, now);
-        if let Some(wish) = self.wishes.iter().filter(|wish| wish.binds(spender)).find(is_over) {
-            let (name, period) = (&spender.name, wish.period.as_str());
+        let is_over = |budget: &&BudgetSpec| {
+            berlin::number(budget.period, heard_at) != berlin::number(budget.period, now)
+        };
+        if let Some(budget) = self.budget_specs.iter().filter(|budget| budget.binds(spender)).find(is_over) {
+            let (name, period) = (&spender.name, budget.period.as_str());
             return broken("period", format!("{name} sends on a grant of the {period} budget's last period"));
         }
         self.count(spender, [input, 0], now)
@@ -164,19 +166,19 @@ impl Judge {
         line.iter_mut().zip(more).for_each(|(sum, more)| *sum += more);
         let total = self.totals.entry(spender.name.clone()).or_default();
         *total = [total[0] + input, total[1] + output];
-        for at in 0..self.wishes.len() {
-            let wish = self.wishes[at].clone();
-            if !wish.binds(spender) {
+        for at in 0..self.budget_specs.len() {
+            let budget = self.budget_specs[at].clone();
+            if !budget.binds(spender) {
                 continue;
             }
             let account = self.account(at, sent_at);
-            account.spent += spender.cost(wish.unit, [input, output]);
+            account.spent += spender.cost(budget.unit, [input, output]);
             let longest = account.answers.entry(spender.name.clone()).or_default();
-            *longest = spender.cost(wish.unit, [0, output]).max(*longest);
+            *longest = spender.cost(budget.unit, [0, output]).max(*longest);
             let most = (account.highest + account.answers.values().sum::<u64>()) * (1 + account.resets);
             if account.spent > most {
                 let what = format!(
-                    "{} is spent, and with one answer each it allows {most}: {wish:?}",
+                    "{} is spent, and with one answer each it allows {most}: {budget:?}",
                     account.spent
                 );
                 return broken("overrun", what);
@@ -185,20 +187,21 @@ impl Judge {
         Ok(())
     }
 
-    /// The spender's usage is on the bill or still granted to it, except for one answer; otherwise others could spend it again.
+    /// Checks that the spender's usage is on the bill or still granted to it, except for one answer;
+    /// otherwise others could spend it again.
     pub(super) fn is_set_aside(&mut self, state: &State, now: u64, spender: &Spender) -> Step {
         let Some(meter) = spending::meter(state, spender.session, spender.epoch) else { return Ok(()) };
         let usage = meter.readings.iter().fold(Usage::default(), |sum, reading| sum.plus(reading.usage));
         let total = self.totals.get(&spender.name).copied().unwrap_or_default();
-        for (at, wish) in self.wishes.clone().iter().enumerate() {
+        for (at, budget) in self.budget_specs.clone().iter().enumerate() {
             let account = self.account(at, now);
             let answer = account.answers.get(&spender.name).filter(|_| account.resets == 0);
-            let (Some(row), Some(answer)) = (wish.row(state), answer) else { continue };
+            let (Some(row), Some(answer)) = (budget.row(state), answer) else { continue };
             let grant =
                 meter.grants.iter().find(|grant| grant.budget == row.key() && grant.opened == row.opened);
             let known =
-                spender.cost(wish.unit, [usage.input, usage.output]) + grant.map_or(0, |grant| grant.left);
-            let (name, spent) = (&spender.name, spender.cost(wish.unit, total));
+                spender.cost(budget.unit, [usage.input, usage.output]) + grant.map_or(0, |grant| grant.left);
+            let (name, spent) = (&spender.name, spender.cost(budget.unit, total));
             if spent > known + answer {
                 return broken(
                     "grant",
@@ -209,23 +212,24 @@ impl Judge {
         Ok(())
     }
 
-    /// Long after the last fault: a session that waits with requests of these sizes is shown a budget that is too small.
+    /// Checks, long after the last fault, that a session whose requests of these sizes are waiting has a
+    /// budget that is too small for one of them.
     pub(super) fn waits(&self, state: &State, now: u64, spender: &Spender, inputs: &[u64]) -> Step {
-        let is_reason = |wish: &Wish| {
-            wish.row(state).is_some_and(|row| {
-                let is_short = |input: &u64| row.spent + spender.cost(wish.unit, [*input, 0]) > row.amount;
-                berlin::number(wish.period, row.window.until.0 - 1) == berlin::number(wish.period, now)
+        let is_reason = |budget: &BudgetSpec| {
+            budget.row(state).is_some_and(|row| {
+                let is_short = |input: &u64| row.spent + spender.cost(budget.unit, [*input, 0]) > row.amount;
+                berlin::number(budget.period, row.window.until.0 - 1) == berlin::number(budget.period, now)
                     && inputs.iter().any(is_short)
             })
         };
-        let parks = |wish: &&Wish| wish.binds(spender) && wish.action == Action::Park;
-        if inputs.is_empty() || self.wishes.iter().filter(parks).any(is_reason) {
+        let parks = |budget: &&BudgetSpec| budget.binds(spender) && budget.action == Action::Park;
+        if inputs.is_empty() || self.budget_specs.iter().filter(parks).any(is_reason) {
             return Ok(());
         }
         broken("waits", format!("{} waits with {inputs:?} tokens, which every budget has", spender.name))
     }
 
-    /// When all has been reported: `tokens` and `budget status` beside the invoice.
+    /// Once all usage is reported, compares the cluster's bill and budgets with the provider's invoice.
     pub(super) fn compare(&mut self, state: &State, now: u64) -> Step {
         let mut bill = BTreeMap::<_, [u64; 3]>::new();
         for charge in spending::charges(state) {
@@ -236,8 +240,8 @@ impl Judge {
         if bill != self.invoice {
             return broken("bill", format!("the bill has {bill:?}, the provider {:?}", self.invoice));
         }
-        for (at, wish) in self.wishes.clone().iter().enumerate() {
-            let (Some(row), account) = (wish.row(state), self.account(at, now)) else { continue };
+        for (at, budget) in self.budget_specs.clone().iter().enumerate() {
+            let (Some(row), account) = (budget.row(state), self.account(at, now)) else { continue };
             if row.spent < account.spent && account.resets == 0 {
                 return broken(
                     "bill",
@@ -248,7 +252,7 @@ impl Judge {
         Ok(())
     }
 
-    /// When every session has ended and said so.
+    /// Checks that no grant remains once every session has ended and reported.
     pub(super) fn nothing_is_granted(state: &State) -> Step {
         match spending::budgets(state, None).find(|row| row.granted > 0) {
             Some(row) => broken("waits", format!("{} of {row} stays granted to nobody", row.granted)),
@@ -256,7 +260,7 @@ impl Judge {
         }
     }
 
-    /// An entry that the leader made at `decided_at` was applied.
+    /// Checks the schedules that were fired by an entry which the leader made at `decided_at`.
     pub(super) fn applied(&mut self, state: &State, outcome: &Outcome, decided_at: u64) -> Step {
         for schedule in &mut self.schedules {
             let Schedule { project, times, count, done_until } = schedule;
@@ -284,7 +288,7 @@ impl Judge {
         Ok(())
     }
 
-    /// Nothing has been wrong with the leader since `calm_since`.
+    /// Checks that no schedule is overdue, given that the leader has worked undisturbed since `calm_since`.
     pub(super) fn none_is_late(&self, now: u64, calm_since: u64) -> Step {
         let is_late =
             |it: &&Schedule| now > calm_since + LATE_MS && it.times.last(now - LATE_MS) > it.done_until;

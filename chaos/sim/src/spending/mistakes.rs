@@ -1,4 +1,6 @@
-//! The mutants of `MUTANTS.md` that act between a decision and the log, or between a node and a host.
+//! Injects the deliberate bugs (mutants) of `MUTANTS.md` that alter a command before it is applied, or a
+//! node's answer before a host receives it. A grant is the part of a budget that a host may spend without
+//! asking the cluster.
 
 use std::sync::Arc;
 
@@ -13,8 +15,8 @@ use super::world::World;
 use crate::Mutant;
 
 impl World {
-    /// What apply is given for a command, if anything.
-    pub(super) fn as_applied(&mut self, mut command: Command) -> Option<Command> {
+    /// The command as the mutant alters it; `None` if the mutant drops it.
+    pub(super) fn alter_command(&mut self, mut command: Command) -> Option<Command> {
         let Some(mutant) = self.mutant else { return Some(command) };
         match &mut command {
             Command::ChargeUsage(ChargeUsage { reports, .. }) => {
@@ -72,7 +74,7 @@ impl World {
         }
     }
 
-    pub(super) fn as_heard(&self, mut answer: UsageAnswer) -> UsageAnswer {
+    pub(super) fn alter_answer(&self, mut answer: UsageAnswer) -> UsageAnswer {
         for allowance in answer.terms.iter_mut().flat_map(|terms| &mut terms.allowances) {
             match self.mutant {
                 Some(Mutant::GrantOutlivesPeriod) => allowance.until_ms += DAY_MS,
@@ -98,8 +100,8 @@ impl World {
             closed: true,
             ..v1::UsageReport::default()
         });
-        let said = UsageReports { reports: closed.collect(), ..UsageReports::default() };
-        let reports = stratavore_node::sans_io::spending::Reports::new(host.id, said);
+        let usage_reports = UsageReports { reports: closed.collect(), ..UsageReports::default() };
+        let reports = stratavore_node::sans_io::spending::Reports::new(host.id, usage_reports);
         let charge = reports.commands(&self.lab.state, self.lab.now).pop();
         charge.map(|command| self.lab.as_host(host.id, command)).transpose()?;
         Ok(())

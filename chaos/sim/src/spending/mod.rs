@@ -9,6 +9,9 @@
 //! The decision logic is the product's: apply, the planner, a node's answer to reports, the leader's calendar and schedules, and the
 //! proxy's admission, ledger and reports, on in-memory files. Programs, provider, network, hosts' clocks, the log and leases are
 //! simulated. The worlds of `--seed` test those last two, and nodes' clocks.
+//!
+//! A grant is the part of a budget that a host may spend without asking the cluster. A mutant is a bug that
+//! the simulation injects on purpose.
 
 mod berlin;
 mod cluster;
@@ -31,13 +34,13 @@ use super::Mutant;
 use super::command::range;
 use super::hunt::{check_build, mutant};
 
-/// What the command was given.
+/// The command-line arguments.
 #[derive(Debug, Args)]
 pub struct Arguments {
     /// Play the seeds FROM, FROM+1, … up to but not including TO; then a year with both changes of the clocks.
     #[arg(long, value_name = "FROM..TO", value_parser = range, default_value = "1..101")]
     seeds: (u64, u64),
-    /// Make this mistake on purpose: MUTANTS.md. Needs a build with the feature `mutants`.
+    /// Inject this deliberate bug (see MUTANTS.md). Needs a build with the feature `mutants`.
     #[arg(long, value_name = "ID", value_parser = mutant)]
     mutant: Option<Mutant>,
 }
@@ -45,13 +48,13 @@ pub struct Arguments {
 /// How often each kind of thing happened.
 pub type Tally = BTreeMap<&'static str, u64>;
 
-/// What does not hold.
+/// A failed check.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{rule}: {what}")]
 pub struct Failure {
     pub rule: &'static str,
     pub what: String,
-    /// The last lines of what led to it.
+    /// The last lines of the event log.
     pub story: Vec<String>,
 }
 
@@ -73,10 +76,11 @@ impl From<Rejected> for Failure {
     }
 }
 
-/// Runs the command; whether everything held.
+/// Runs the command and returns whether every check passed.
 ///
 /// # Errors
-/// When this build makes no mistakes, and one is asked for.
+///
+/// When a mutant is asked for and this build cannot inject it.
 pub fn run(&Arguments { seeds: (from, to), mutant }: &Arguments) -> anyhow::Result<bool> {
     if mutant.is_some() {
         check_build()?;
@@ -98,7 +102,8 @@ pub fn run(&Arguments { seeds: (from, to), mutant }: &Arguments) -> anyhow::Resu
     Ok(true)
 }
 
-/// The first of these seeds that notices a mistake and holds without it; 0 for the year.
+/// The first of these seeds that fails with the mutant and passes without it; seed 0 stands for the simulated
+/// year.
 pub fn notices(mutant: Mutant, mut seeds: impl Iterator<Item = u64>) -> Option<(u64, Failure)> {
     if mutant.takes_months() {
         return play_year(Some(mutant)).err().map(|failure| (0, failure));

@@ -1,11 +1,12 @@
-//! One seed: a few minutes around the end of a period, during which everything fails. Then everything heals, and the totals have to add
-//! up.
+//! Runs one seed of the spending simulation: a few minutes around the end of a budget period, with random
+//! faults. Then the faults end, and the totals have to add up. A grant is the part of a budget that a host
+//! may spend without asking the cluster.
 
 use stratavore_model::spending::{Action, GLOBAL, Period, Unit, budgets};
 
 use super::berlin::{self, CHANGE_DAYS, HOUR, MONTHS};
 use super::host::{Program, Start};
-use super::judge::{Judge, Times, Wish};
+use super::judge::{BudgetSpec, Judge, Times};
 use super::world::{DELAY_MAX, SECOND, World};
 use super::{Failure, Step, Tally};
 use crate::Mutant;
@@ -17,7 +18,8 @@ const PERIODS: [Period; 4] = [Period::Hourly, Period::Daily, Period::Weekly, Per
 /// Seconds before the period ends, and after.
 const BEFORE: u64 = 120;
 const AFTER: u64 = 90;
-/// Enough for reports, recalls and the answers of all that waited.
+/// Time enough for all reports, for unused grants to be recalled, and for all waiting requests to be
+/// answered.
 const SETTLE: u64 = 30 * SECOND;
 
 #[derive(Debug, Clone, Copy)]
@@ -47,10 +49,11 @@ fn one_of<T: Copy, const N: usize>(random: &mut Random, all: [T; N]) -> T {
     all[random.index(N)]
 }
 
-/// Plays a seed.
+/// Runs a seed.
 ///
 /// # Errors
-/// What does not hold.
+///
+/// The check that failed.
 pub fn play(seed: u64, mutant: Option<Mutant>) -> Result<Tally, Failure> {
     let mut random = Random::new(seed, "spending");
     let (day, first) = (random.between(1, 300), MONTHS[random.index(10)]);
@@ -70,15 +73,16 @@ pub fn play(seed: u64, mutant: Option<Mutant>) -> Result<Tally, Failure> {
     let hold = one_of(&mut random, [20, 120]) * SECOND;
     World::new(random, begins, &clocks, hold, mutant)?.run(|world| {
         world.set_up()?;
-        world.be_hostile()?;
+        world.inject_faults()?;
         world.heal()
     })
 }
 
 impl World {
     fn set_up(&mut self) -> Step {
-        // Short answers make the bound tight. Rich budgets give grants that last through an outage.
-        let (longest, wealth) = (one_of(&mut self.random, [10, 10, 2000]), one_of(&mut self.random, [1, 40]));
+        // Short answers keep the allowed overrun small. Large budgets give grants that last through an
+        // outage.
+        let (longest, scale) = (one_of(&mut self.random, [10, 10, 2000]), one_of(&mut self.random, [1, 40]));
         for project in PROJECTS {
             self.lab.create_project(project, 100)?;
             let random = &mut self.random;
@@ -96,7 +100,7 @@ impl World {
         }
         for scope in [GLOBAL, "user:admin", "project:api", "project:web"] {
             if scope == GLOBAL || self.random.chance(300) {
-                self.wish(scope, wealth * if scope == GLOBAL { 150_000 } else { 80_000 })?;
+                self.add_random_budget(scope, scale * if scope == GLOBAL { 150_000 } else { 80_000 })?;
             }
         }
         let (once, every) = (self.random.between(1, BEFORE + AFTER), one_of(&mut self.random, [10, 15, 30]));
@@ -104,11 +108,11 @@ impl World {
         self.add_schedule(Times::EverySeconds(every), 2)
     }
 
-    /// A budget of about so many tokens at most.
-    fn wish(&mut self, scope: &str, most: u64) -> Step {
+    /// Adds a random budget of at most about `most` tokens.
+    fn add_random_budget(&mut self, scope: &str, most: u64) -> Step {
         let random = &mut self.random;
         let (unit, each) = one_of(random, [(Unit::Tokens, 1), (Unit::MicroUsd, 3)]);
-        let wish = Wish {
+        let budget = BudgetSpec {
             scope: scope.into(),
             period: if random.chance(600) { Period::Hourly } else { one_of(random, PERIODS) },
             unit,
@@ -119,15 +123,15 @@ impl World {
             },
             amount: random.between(most / 10, most) * each,
         };
-        self.add_budget(wish)
+        self.add_budget(budget)
     }
 
-    fn be_hostile(&mut self) -> Step {
-        // Few kinds together reach deeper than all at once.
+    fn inject_faults(&mut self) -> Step {
+        // A few kinds of faults together find more bugs than all at once.
         let faults: Vec<_> = FAULTS.into_iter().filter(|_| self.random.chance(550)).collect();
-        // Aimed: a host is away from long before the period's end until after it.
+        // A targeted fault: one host is cut off from long before the period's end until after it.
         let leaves_at = self.random.between(5, 25) * one_of(&mut self.random, [1, 1, 100]);
-        // Aimed: every program asks in the first moment of the next period.
+        // A targeted load: every program sends a request in the first moment of the next period.
         let all_at_once = self.random.chance(600);
         for second in 0..BEFORE + AFTER {
             if second == leaves_at {
@@ -148,7 +152,7 @@ impl World {
         Ok(())
     }
 
-    /// What people do in a second.
+    /// Performs the users' actions for one second.
     fn act(&mut self) -> Step {
         let sessions =
             self.lab.state.runners().filter(|it| it.is_live() && it.spec.session.is_some()).count();
@@ -157,13 +161,13 @@ impl World {
             && let Some(scope) = self.launch(project)
             && self.random.chance(250)
         {
-            self.wish(&scope, 20_000)?;
+            self.add_random_budget(&scope, 20_000)?;
         }
-        let wish = self.random.index(self.judge.wishes.len());
+        let budget = self.random.index(self.judge.budget_specs.len());
         match self.random.below(300) {
-            0..3 => self.set_budget(wish, self.judge.wishes[wish].amount * 3 / 2),
-            3 => self.set_budget(wish, self.judge.wishes[wish].amount / 2),
-            4 => self.reset_budget(wish),
+            0..3 => self.set_budget(budget, self.judge.budget_specs[budget].amount * 3 / 2),
+            3 => self.set_budget(budget, self.judge.budget_specs[budget].amount / 2),
+            4 => self.reset_budget(budget),
             _ => Ok(()),
         }
     }
@@ -193,15 +197,15 @@ impl World {
         self.hosts.iter_mut().for_each(|host| (host.cut_until, host.agent_back_at) = (0, 0));
         self.pass(DELAY_MAX)?;
         if self.random.chance(600) {
-            self.squeeze()?;
+            self.force_recall()?;
         }
         self.is_busy = false;
         self.settle()?;
-        // Removes the cause: all periods end, or all budgets are raised.
+        // Removes every reason to wait: either all periods end, or all budgets are raised.
         if self.random.chance(500) {
             self.skip_to(self.now + 32 * 24 * HOUR);
         } else {
-            (0..self.judge.wishes.len()).try_for_each(|wish| self.set_budget(wish, 100_000_000))?;
+            (0..self.judge.budget_specs.len()).try_for_each(|budget| self.set_budget(budget, 100_000_000))?;
         }
         self.settle()?;
         self.hosts.iter_mut().flat_map(|host| &mut host.starts).for_each(Start::end);
@@ -210,8 +214,9 @@ impl World {
         Judge::nothing_is_granted(&self.lab.state)
     }
 
-    /// Aimed: all that is left of the global budget is granted when a newcomer asks, so grants are recalled over a bad network.
-    fn squeeze(&mut self) -> Step {
+    /// Lowers the global budget to what is spent or granted and launches a new session, so that grants have
+    /// to be recalled over a lossy network.
+    fn force_recall(&mut self) -> Step {
         let taken = budgets(&self.lab.state, Some(GLOBAL)).map(|row| row.spent + row.granted).sum();
         self.set_budget(0, taken)?;
         self.launch(PROJECTS[1]);
@@ -223,7 +228,7 @@ impl World {
     fn settle(&mut self) -> Step {
         self.pass(SETTLE)?;
         for start in self.hosts.iter().flat_map(|host| &host.starts) {
-            self.judge.waits(&self.lab.state, self.now, &start.spender, &start.waits_with())?;
+            self.judge.waits(&self.lab.state, self.now, &start.spender, &start.waiting_inputs())?;
         }
         self.judge.compare(&self.lab.state, self.now)
     }

@@ -1,4 +1,5 @@
-//! The state of one world and its upcoming events. Times are true times, in ms of the Unix epoch.
+//! The state of one spending simulation (a world) and its upcoming events. Times are true times, in ms of the
+//! Unix epoch.
 
 use stratavore_model::command::SetPrices;
 use stratavore_model::{Command, Millis};
@@ -14,12 +15,12 @@ use crate::random::Random;
 use crate::story::Story;
 
 pub(super) const SECOND: u64 = 1000;
-/// Between two looks of a host.
+/// The interval at which each host is advanced.
 const TICK: u64 = 250;
 /// The longest time that anything is in flight.
 pub(super) const DELAY_MAX: u64 = 20 * SECOND;
 
-/// Whom an answer is for.
+/// Identifies the host and the call that an answer is for.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Caller {
     pub(super) host: usize,
@@ -27,10 +28,10 @@ pub(super) struct Caller {
 }
 
 #[derive(Debug, Clone)]
-pub(super) enum What {
+pub(super) enum SimEvent {
     Tick,
-    /// The leader looks at its clock.
-    Look,
+    /// The leader does its periodic work.
+    LeaderTick,
     /// A host's call reaches a node.
     Reports(Caller, UsageReports),
     /// The commands that the node derived from the reports are committed.
@@ -51,7 +52,7 @@ pub(super) enum What {
 #[derive(Debug)]
 pub(super) struct World {
     pub(super) now: u64,
-    queue: Queue<What>,
+    queue: Queue<SimEvent>,
     pub(super) random: Random,
     pub(super) lab: Lab,
     pub(super) hosts: Vec<Host>,
@@ -81,7 +82,7 @@ impl World {
         hold: u64,
         mutant: Option<Mutant>,
     ) -> Step<Self> {
-        // A sync costs nothing there.
+        // Files in memory make syncing free.
         let files = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir())?;
         let mut lab = Lab::new();
         (lab.checked, lab.now) = (false, Millis(now));
@@ -108,12 +109,12 @@ impl World {
             tally: Tally::new(),
             _files: files,
         };
-        world.queue.push(now, What::Tick);
-        world.queue.push(now + TICK / 2, What::Look);
+        world.queue.push(now, SimEvent::Tick);
+        world.queue.push(now + TICK / 2, SimEvent::LeaderTick);
         Ok(world)
     }
 
-    /// Plays a script in it.
+    /// Runs `script`, and attaches the event log to a failure.
     pub(super) fn run(mut self, script: impl FnOnce(&mut Self) -> Step) -> Result<Tally, Failure> {
         match script(&mut self) {
             Ok(()) => Ok(self.tally),
@@ -129,25 +130,27 @@ impl World {
         while let Some((at, what)) = self.queue.pop(until) {
             self.set_time(at);
             match what {
-                What::Tick => {
+                SimEvent::Tick => {
                     (0..self.hosts.len()).try_for_each(|host| self.tick(host))?;
-                    self.queue.push(self.now + TICK, What::Tick);
+                    self.queue.push(self.now + TICK, SimEvent::Tick);
                 }
-                What::Look => {
-                    self.look()?;
-                    self.queue.push(self.now + SECOND, What::Look);
+                SimEvent::LeaderTick => {
+                    self.leader_tick()?;
+                    self.queue.push(self.now + SECOND, SimEvent::LeaderTick);
                 }
-                What::Reports(caller, said) => self.reports(caller, said),
-                What::Charge(caller, said, commands) => self.charge(caller, said, commands)?,
-                What::Answer { caller, answer, given_at } => self.answered(caller, answer, given_at)?,
-                What::Commit { command, term, decided_at } => self.commit(*command, term, decided_at)?,
+                SimEvent::Reports(caller, usage_reports) => self.reports(caller, usage_reports),
+                SimEvent::Charge(caller, usage_reports, commands) => {
+                    self.charge(caller, usage_reports, commands)?
+                }
+                SimEvent::Answer { caller, answer, given_at } => self.answered(caller, answer, given_at)?,
+                SimEvent::Commit { command, term, decided_at } => self.commit(*command, term, decided_at)?,
             }
         }
         self.set_time(until);
         Ok(())
     }
 
-    /// Leaves out a time in which leases are renewed and nothing else is to happen.
+    /// Jumps ahead to `time`, as if leases had been renewed and nothing else had happened meanwhile.
     pub(super) fn skip_to(&mut self, time: u64) {
         self.set_time(time);
         self.elected_at = self.now;
@@ -159,8 +162,9 @@ impl World {
         self.lab.now = Millis(self.now);
     }
 
-    /// Over the network, or through the log.
-    pub(super) fn send(&mut self, what: What) {
+    /// Schedules the arrival of a message or a commit. During a network fault it may be late, lost or
+    /// duplicated.
+    pub(super) fn send(&mut self, what: SimEvent) {
         if self.now >= self.lossy_until {
             return self.queue.push(self.now + 5, what);
         }
@@ -174,9 +178,9 @@ impl World {
         self.mutant == Some(mutant)
     }
 
-    /// Counts it, and adds a line to the story.
+    /// Counts an event of this kind, and adds a line to the event log.
     pub(super) fn note(&mut self, kind: &'static str, detail: String) {
         *self.tally.entry(kind).or_default() += 1;
-        self.story.note(|| format!("{}  {kind} {detail}", berlin::told(self.now)));
+        self.story.note(|| format!("{}  {kind} {detail}", berlin::format_time(self.now)));
     }
 }

@@ -8,7 +8,7 @@ use stratavore_model::spending::{Action, Period, Unit};
 
 use super::berlin::{self, CHANGE_DAYS, HOUR};
 use super::host::Program;
-use super::judge::{Times, Wish};
+use super::judge::{BudgetSpec, Times};
 use super::world::{SECOND, World};
 use super::{Failure, Step, Tally, broken};
 use crate::Mutant;
@@ -28,10 +28,11 @@ const AMOUNT: u64 = 150;
 /// The time within which sessions resume after a period begins.
 const TIMEOUT: u64 = 20 * SECOND;
 
-/// Plays the year.
+/// Simulates the year.
 ///
 /// # Errors
-/// What does not hold.
+///
+/// The check that failed.
 pub fn play_year(mutant: Option<Mutant>) -> Result<Tally, Failure> {
     let mut marks: BTreeSet<_> =
         (0..365).flat_map(|day| [berlin::half_past_two(day), berlin::midnight(day + 1)]).collect();
@@ -46,7 +47,7 @@ pub fn play_year(mutant: Option<Mutant>) -> Result<Tally, Failure> {
             let (project, action) = (period.as_str(), Action::Park);
             world.lab.create_project(project, 1)?;
             world.programs.push((project.into(), PROGRAM));
-            world.add_budget(Wish {
+            world.add_budget(BudgetSpec {
                 scope: format!("project:{project}"),
                 period,
                 unit: Unit::Tokens,
@@ -69,13 +70,14 @@ pub fn play_year(mutant: Option<Mutant>) -> Result<Tally, Failure> {
 }
 
 impl World {
-    /// Until each session has had something of its present period, and waits for the next.
+    /// Runs until each session has spent something in its current period and is waiting for the next period.
     fn spend(&mut self) -> Step {
         let began = self.now;
         loop {
-            let unused = (0..self.judge.wishes.len()).find(|wish| self.judge.spent(*wish, self.now) == 0);
+            let unused =
+                (0..self.judge.budget_specs.len()).find(|budget| self.judge.spent(*budget, self.now) == 0);
             let waits = self.hosts.iter().flat_map(|host| &host.starts).all(|start| {
-                let inputs = start.waits_with();
+                let inputs = start.waiting_inputs();
                 !inputs.is_empty()
                     && self.judge.waits(&self.lab.state, self.now, &start.spender, &inputs).is_ok()
             });
@@ -83,8 +85,8 @@ impl World {
                 return Ok(());
             }
             if self.now > began + TIMEOUT {
-                let wish = unused.map(|wish| &self.judge.wishes[wish]);
-                return broken("waits", format!("sessions do not go on in a new period: {wish:?}"));
+                let budget = unused.map(|budget| &self.judge.budget_specs[budget]);
+                return broken("waits", format!("sessions do not go on in a new period: {budget:?}"));
             }
             self.pass(SECOND)?;
         }

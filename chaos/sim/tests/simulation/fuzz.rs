@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use stratavore_sim::fuzz::{ALL, Corpus, Effort, Form, Target, run};
 
-/// Enough that a reader that fails on one input of a thousand is found; a few seconds for all of them.
+/// Enough runs to find a parser that fails on one input in a thousand, and only a few seconds for all
+/// targets.
 const EFFORT: Effort = Effort { runs: 3_000, time: Duration::from_secs(3), seed: 1 };
 
 #[test]
-fn everything_that_is_kept_holds_and_a_short_run_finds_nothing() {
+fn every_stored_input_passes_and_a_short_run_finds_nothing() {
     for target in &ALL {
         let report = run(target, &Corpus::committed(), EFFORT).unwrap();
         assert_eq!(report.failure, None, "{}", target.name);
@@ -25,7 +26,7 @@ fn every_target_has_a_corpus_and_every_corpus_a_target() {
     assert_eq!(Corpus::committed().targets().unwrap().into_iter().collect::<BTreeSet<_>>(), names);
 }
 
-/// Fails on a text that names a node, which no example does.
+/// A target that fails on any input that contains "node", which its example does not.
 const BROKEN: Target = Target {
     name: "broken",
     about: "",
@@ -38,7 +39,7 @@ const BROKEN: Target = Target {
 };
 
 #[test]
-fn what_is_found_is_made_short_and_kept_and_fails_again_from_then_on() {
+fn a_failing_input_is_minimised_stored_and_tried_again() {
     let dir = tempfile::tempdir().unwrap();
     let corpus = Corpus::at(dir.path());
     assert!(run(&BROKEN, &corpus, EFFORT).is_err(), "there is nothing to begin with");
@@ -59,10 +60,10 @@ fn fuzz(arguments: &[&str]) -> Output {
 }
 
 #[test]
-fn the_command_says_what_was_tried_and_bad_input_clearly() {
+fn the_command_prints_a_summary_and_explains_bad_arguments() {
     let output = fuzz(&["token", "--runs", "100"]);
-    let said = String::from_utf8(output.stdout).unwrap();
-    assert!(output.status.success() && said.contains("100 runs") && said.contains("held"), "{said}");
+    let text = String::from_utf8(output.stdout).unwrap();
+    assert!(output.status.success() && text.contains("100 runs") && text.contains("held"), "{text}");
     for (arguments, word) in [
         (&["teapot"][..], "teapot"),
         (&["--runs", "0"], "0 is not in"),
@@ -70,7 +71,7 @@ fn the_command_says_what_was_tried_and_bad_input_clearly() {
         (&["token", "--input", "/nonexistent"], "/nonexistent cannot be read"),
     ] {
         let output = fuzz(arguments);
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert!(!output.status.success() && said.contains(word), "{arguments:?}: {said}");
+        let text = String::from_utf8(output.stderr).unwrap();
+        assert!(!output.status.success() && text.contains(word), "{arguments:?}: {text}");
     }
 }

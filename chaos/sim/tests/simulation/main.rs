@@ -1,4 +1,4 @@
-//! The simulator from outside, the fuzz targets, and the exhaustive model of leases.
+//! Black-box tests of the simulator and the fuzz targets, and the exhaustive model check of leases.
 
 #![allow(clippy::unwrap_used, reason = "the lint's exemption for tests misses their builders")]
 

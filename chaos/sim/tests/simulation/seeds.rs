@@ -11,13 +11,13 @@ fn sim(arguments: &[&str]) -> Output {
 #[track_caller]
 fn refused(arguments: &[&str], words: &[&str]) {
     let output = sim(arguments);
-    let said = String::from_utf8(output.stderr).unwrap();
+    let text = String::from_utf8(output.stderr).unwrap();
     assert!(!output.status.success(), "{arguments:?} is taken");
-    assert!(words.iter().all(|word| said.contains(word)), "{arguments:?}: {said}");
+    assert!(words.iter().all(|word| text.contains(word)), "{arguments:?}: {text}");
 }
 
 #[test]
-fn bad_input_is_said_clearly() {
+fn bad_arguments_are_refused_with_a_reason() {
     refused(&["--fault", "meteor"], &["meteor", "there is no such fault", "one-way"]);
     refused(&["--seeds", "9..9"], &["no seed lies in 9..9"]);
     refused(&["--seeds", "9"], &["FROM..TO"]);
@@ -35,14 +35,14 @@ fn bad_input_is_said_clearly() {
 /// A build without the feature says which build supports mutants.
 #[cfg(not(feature = "mutants"))]
 #[test]
-fn mistakes_need_a_build_that_can_make_them() {
+fn mutants_need_a_build_with_their_feature() {
     let output = Command::new(env!("CARGO_BIN_EXE_stratavore-sim")).arg("mutants").output().unwrap();
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(!output.status.success() && said.contains("--features mutants"), "{said}");
+    let text = String::from_utf8(output.stderr).unwrap();
+    assert!(!output.status.success() && text.contains("--features mutants"), "{text}");
 }
 
 #[test]
-fn one_page_says_what_was_tried() {
+fn a_run_prints_a_summary() {
     let output = sim(&["--seeds", "1..3", "--minutes", "1"]);
     let page = String::from_utf8(output.stdout).unwrap();
     for word in ["2 played, 0 failed", "virtual hours", "real time per core", "committed entries", "held"] {
@@ -72,7 +72,7 @@ fn p5_a_world_whose_idle_hosts_pause_holds() {
     assert!(outcome.tally["host.paused"] > 0 && outcome.tally["runner.placed"] > 0, "{:?}", outcome.tally);
 }
 
-/// What becomes of hosts that come back in every way that there is.
+/// Hosts come back after every kind of reboot, restore and copy.
 #[test]
 fn hosts_come_back_and_their_work_goes_on() {
     let ways = [
@@ -88,13 +88,13 @@ fn hosts_come_back_and_their_work_goes_on() {
     }
 }
 
-/// Its cluster is founded at the version of the first release, and stays there.
+/// The cluster of this seed is founded at the version of the first release, and stays there.
 #[test]
 fn p22_a_cluster_that_is_not_finalized_holds() {
     holds(&Case::new(30, 3));
 }
 
-/// FINDINGS.md, 43.
+/// Regression test for finding 43 in FINDINGS.md.
 #[test]
 fn p30_hosts_that_joined_after_the_backup_are_waited_for() {
     let restored = |seed| holds(&Case { only: vec![FaultKind::Restore], ..Case::new(seed, 10) });
@@ -102,7 +102,7 @@ fn p30_hosts_that_joined_after_the_backup_are_waited_for() {
     assert!((1..60).any(forgets), "no cluster was restored from before a host joined");
 }
 
-/// FINDINGS.md, 1.
+/// Regression test for finding 1 in FINDINGS.md.
 #[test]
 fn p4_placement_does_not_feed_itself_while_clocks_differ() {
     holds(&Case::new(22, 10));

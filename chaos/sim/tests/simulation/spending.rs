@@ -1,4 +1,5 @@
-//! Budgets, grants and schedules in virtual time. `make sim` plays five hundred seeds.
+//! Tests the simulation of budgets and schedules, and that it detects each deliberate bug (mutant). `make
+//! sim` runs five hundred seeds.
 
 use stratavore_sim::Mutant;
 use stratavore_sim::spending::{Failure, Tally, notices, play, play_year};
@@ -33,7 +34,7 @@ fn all_are_noticed(is_meant: impl Fn(&Mutant) -> bool) {
     assert!(missed.is_empty(), "nobody notices {missed:?}");
 }
 
-/// Places in `MUTANTS.md`, where the mistakes of a kind follow each other.
+/// Positions in the list of mutants, where those of one kind are adjacent.
 const PERIODS_FROM: usize = Mutant::GrantOutlivesPeriod as usize;
 const WAITING_FROM: usize = Mutant::NoRecall as usize;
 

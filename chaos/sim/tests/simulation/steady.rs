@@ -1,4 +1,4 @@
-//! Steady load; `make sim` plays two days of it.
+//! Tests that the state's tables stay bounded under a short steady load; `make sim` runs two days of it.
 
 use stratavore_sim::steady::{SHORT, play};
 

@@ -1,4 +1,5 @@
-//! Fuzzes messages from a node to an agent, through to the agent's effects. Every effect succeeds immediately.
+//! Fuzzes messages from a node to an agent, through to the agent's effects. Every effect succeeds
+//! immediately. An agent renews its host's lease regularly, and the leader answers with a grant.
 
 use std::time::Duration;
 
@@ -22,27 +23,27 @@ pub(super) const TARGET: Target = Target {
     examples,
 };
 
-/// What one node says, in order.
+/// The messages that one node sends, in order.
 #[derive(Clone, PartialEq, Message)]
-struct Told {
+struct NodeMessages {
     #[prost(message, repeated, tag = "1")]
     messages: Vec<v1::NodeMessage>,
 }
 
-/// Between two messages.
+/// The time between two messages.
 const STEP_NS: u64 = 100_000_000;
 
 /// When the agent begins, by the clock of its host.
 const BEGAN_NS: u64 = 10_000_000_000;
 
-/// Effects carried out after one message; a start is four.
+/// The limit on effects after one message, which detects an endless loop. Starting a runner takes four.
 const EFFECTS_MAX: usize = 10_000;
 
 fn run(input: &[u8]) -> u64 {
-    let Ok(told) = Told::decode(input) else { return 0 };
+    let Ok(sequence) = NodeMessages::decode(input) else { return 0 };
     let mut core = Core::new(identity(), Inventory::default());
     let (mut now_ns, mut kind) = (BEGAN_NS, 1);
-    for message in told.messages.into_iter().filter_map(|message| message.message) {
+    for message in sequence.messages.into_iter().filter_map(|message| message.message) {
         now_ns += STEP_NS;
         let mut out = Effects::new();
         match message {
@@ -64,7 +65,7 @@ fn run(input: &[u8]) -> u64 {
     kind
 }
 
-/// Tells kinds of effects apart.
+/// Executes the effects and all that follow from them. Returns a bit set of the kinds of effects seen.
 fn execute(core: &mut Core, mut effects: Effects, now_ns: u64) -> u64 {
     let (mut kind, mut done) = (0, 0);
     while !effects.is_empty() && done < EFFECTS_MAX {
@@ -161,6 +162,7 @@ pub(super) fn conversation() -> Vec<node_message::Message> {
 fn examples() -> Vec<Vec<u8>> {
     let message = |message| v1::NodeMessage { message: Some(message) };
     let all: Vec<v1::NodeMessage> = conversation().into_iter().map(message).collect();
-    let told = |messages: &[v1::NodeMessage]| Told { messages: messages.to_vec() }.encode_to_vec();
-    vec![told(&all[..2]), told(&all)]
+    let sequence =
+        |messages: &[v1::NodeMessage]| NodeMessages { messages: messages.to_vec() }.encode_to_vec();
+    vec![sequence(&all[..2]), sequence(&all)]
 }

@@ -17,7 +17,7 @@ pub(super) const TARGET: Target = Target {
 };
 
 #[derive(Clone, PartialEq, Message)]
-struct Asked {
+struct AnyRequest {
     #[prost(oneof = "Request", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
     request: Option<Request>,
 }
@@ -54,7 +54,7 @@ enum Request {
 }
 
 fn run(input: &[u8]) -> u64 {
-    let Ok(Asked { request: Some(request) }) = Asked::decode(input) else { return 0 };
+    let Ok(AnyRequest { request: Some(request) }) = AnyRequest::decode(input) else { return 0 };
     let by = if matches!(request, Request::Join(_)) {
         Actor::Node(NodeId(1))
     } else {
@@ -77,7 +77,7 @@ fn run(input: &[u8]) -> u64 {
     }
 }
 
-/// None: it only reads.
+/// Converts a request to its command; `None` for a request that only reads.
 fn command(request: Request) -> Result<Option<Command>, Rejected> {
     Ok(Some(match request {
         Request::CreateProject(request) => requests::create_project(request)?,
@@ -174,5 +174,5 @@ fn examples() -> Vec<Vec<u8>> {
         Request::Join(join),
         Request::List(v1::ListRunnersRequest { filter: Some(filter), ..Default::default() }),
     ];
-    asked.map(|request| Asked { request: Some(request) }.encode_to_vec()).to_vec()
+    asked.map(|request| AnyRequest { request: Some(request) }.encode_to_vec()).to_vec()
 }

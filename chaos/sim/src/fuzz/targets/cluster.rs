@@ -1,4 +1,5 @@
-//! A small in-memory cluster for targets that need one, built from the log that version 3 stored.
+//! A small in-memory cluster for the fuzz targets that need one, built by replaying the stored log of cluster
+//! version 5.
 
 use std::sync::LazyLock;
 
@@ -9,7 +10,7 @@ use stratavore_raft::stored::{decode_entry, encode_entry};
 
 use crate::fuzz::hash;
 
-/// Of every entry in it.
+/// The Raft term of every entry.
 pub(super) const TERM: u64 = 3;
 
 pub(super) static CLUSTER: LazyLock<Cluster> = LazyLock::new(|| {
@@ -44,7 +45,7 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// Before the first entry.
+    /// A cluster that has applied no entry.
     pub(super) fn empty() -> Self {
         Self { state: State::new(), index: 0 }
     }
@@ -70,14 +71,15 @@ impl Cluster {
         apply(&mut self.state, &mut Changes::new(), at, entry)
     }
 
-    /// Most requests are refused, and an entry that changes no row breaks nothing.
+    /// Checks all invariants, unless the state still equals `before`. Most inputs are refused and change
+    /// nothing.
     pub(super) fn check_against(&self, before: &State) {
         if self.state.digest() != before.digest() {
             assert_eq!(check(&self.state), []);
         }
     }
 
-    /// One that is connected and runs something.
+    /// A host that is connected and has a live runner.
     pub(super) fn host(&self) -> &HostRecord {
         let busy = |host: &&HostRecord| {
             host.host_epoch.is_some() && self.state.runners_on(host.id).any(|runner| runner.is_live())
@@ -94,7 +96,7 @@ fn has_defect(reply: &Reply) -> bool {
     }
 }
 
-/// Tells replies to different commands and for different reasons apart.
+/// A hash that differs between commands, and between reasons for refusing them.
 pub(super) fn kind_of(entry: &Entry, reply: &Reply) -> u64 {
     let code = reply.rejected().map_or("done", |rejected| rejected.code.as_str());
     hash(entry.command.name().as_bytes()) ^ hash(code.as_bytes()).rotate_left(1)

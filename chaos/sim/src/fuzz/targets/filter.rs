@@ -1,4 +1,4 @@
-//! A runner's output on its way to somebody's terminal.
+//! Fuzzes the filter that makes a runner's output safe to print on a user's terminal.
 
 use stratavore_cli::filter::{LogFilter, one_line};
 
@@ -21,7 +21,7 @@ fn run(input: &[u8]) -> u64 {
     assert_eq!(filtered(&[halves.0, halves.1], true), coloured, "in two pieces it shows something else");
     let plain = filtered(&[input], false);
     assert!(plain.chars().all(is_harmless), "{plain:?}");
-    let sequences = without_colour(&coloured);
+    let sequences = count_colour_sequences(&coloured);
     let line = one_line(&String::from_utf8_lossy(input));
     assert!(!line.chars().any(char::is_control), "{line:?}");
     let kinds = input
@@ -41,8 +41,9 @@ fn is_harmless(c: char) -> bool {
     !c.is_control() || c == '\n' || c == '\t'
 }
 
-/// How many colour sequences there are; nothing else may hold a control character.
-fn without_colour(text: &str) -> u8 {
+/// Counts the colour sequences in `text`, and asserts that it has no other control characters than line feeds
+/// and tabs.
+fn count_colour_sequences(text: &str) -> u8 {
     let mut parts = text.split('\x1b');
     assert!(parts.next().unwrap_or_default().chars().all(is_harmless), "{text:?}");
     let mut sequences = 0;

@@ -1,4 +1,4 @@
-//! Frames between agent and gateway, as they come off a stream.
+//! Fuzzes the decoding of the length-prefixed frames that agents and nodes exchange.
 
 use bytes::BytesMut;
 use prost::Message;
@@ -16,10 +16,10 @@ pub(super) const TARGET: Target = Target {
 };
 
 fn run(input: &[u8]) -> u64 {
-    both_ways::<AgentMessage>(input) ^ both_ways::<NodeMessage>(input).rotate_left(1)
+    round_trip::<AgentMessage>(input) ^ round_trip::<NodeMessage>(input).rotate_left(1)
 }
 
-fn both_ways<M: Message + Default>(input: &[u8]) -> u64 {
+fn round_trip<M: Message + Default>(input: &[u8]) -> u64 {
     let (messages, end) = read::<M>(&[input]);
     let halves = input.split_at(input.len() / 2);
     assert_eq!(
@@ -37,7 +37,7 @@ fn both_ways<M: Message + Default>(input: &[u8]) -> u64 {
     hash(end.as_bytes()) ^ messages.len().min(4) as u64
 }
 
-/// The messages, written again, and how it ended.
+/// Decodes the pieces as one stream. Returns each message encoded again, and a word for how the stream ended.
 fn read<M: Message + Default>(pieces: &[&[u8]]) -> (Vec<Vec<u8>>, &'static str) {
     let (mut buffer, mut messages) = (BytesMut::new(), Vec::new());
     for piece in pieces {
@@ -65,13 +65,13 @@ fn examples() -> Vec<Vec<u8>> {
         }
         frames.to_vec()
     };
-    let said = super::gateway::conversation();
-    let told = super::agent::conversation();
-    let said = said
+    let from_agent = super::gateway::conversation();
+    let from_node = super::agent::conversation();
+    let from_agent = from_agent
         .into_iter()
         .map(|message: agent_message::Message| AgentMessage { message: Some(message) }.encode_to_vec());
-    let told = told
+    let from_node = from_node
         .into_iter()
         .map(|message: node_message::Message| NodeMessage { message: Some(message) }.encode_to_vec());
-    vec![frames(said.collect()), frames(told.collect())]
+    vec![frames(from_agent.collect()), frames(from_node.collect())]
 }

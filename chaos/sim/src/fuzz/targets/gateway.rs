@@ -1,4 +1,6 @@
-//! Fuzzes messages from an agent to its gateway, through to their effect on the cluster.
+//! Fuzzes messages from an agent to its gateway (the node that it is connected to), through to their effect
+//! on the cluster. An agent renews its host's lease regularly, and the leader answers with a grant. A host
+//! epoch is one period in which a host is admitted; a reboot or a long silence ends it.
 
 use std::time::Duration;
 
@@ -20,18 +22,18 @@ pub(super) const TARGET: Target = Target {
     examples,
 };
 
-/// What one agent says, in order.
+/// The messages that one agent sends, in order.
 #[derive(Clone, PartialEq, Message)]
-struct Said {
+struct AgentMessages {
     #[prost(message, repeated, tag = "1")]
     messages: Vec<v1::AgentMessage>,
 }
 
 fn run(input: &[u8]) -> u64 {
-    let Ok(said) = Said::decode(input) else { return 0 };
+    let Ok(sequence) = AgentMessages::decode(input) else { return 0 };
     let mut cluster = CLUSTER.clone();
     let mut leases = Leases::new(Duration::ZERO);
-    let kind = said
+    let kind = sequence
         .messages
         .into_iter()
         .filter_map(|message| message.message)
@@ -131,6 +133,6 @@ pub(super) fn conversation() -> Vec<agent_message::Message> {
 fn examples() -> Vec<Vec<u8>> {
     let message = |message| v1::AgentMessage { message: Some(message) };
     let all: Vec<v1::AgentMessage> = conversation().into_iter().map(message).collect();
-    let single = all.iter().map(|message| Said { messages: vec![message.clone()] }.encode_to_vec());
-    single.chain([Said { messages: all.clone() }.encode_to_vec()]).collect()
+    let single = all.iter().map(|message| AgentMessages { messages: vec![message.clone()] }.encode_to_vec());
+    single.chain([AgentMessages { messages: all.clone() }.encode_to_vec()]).collect()
 }

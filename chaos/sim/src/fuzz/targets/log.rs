@@ -1,4 +1,4 @@
-//! A log that nobody would write, applied by two nodes.
+//! Fuzzes the state machine: two nodes apply the same mutated log and must end in the same state.
 
 use std::collections::BTreeSet;
 
@@ -44,6 +44,6 @@ fn run(input: &[u8]) -> u64 {
 
 fn examples() -> Vec<Vec<u8>> {
     let entries = stored_log();
-    // A long log takes long: its beginnings are tried more often.
+    // A long log is slow to apply, so two of the three examples are short prefixes of it.
     [8, 24, entries.len()].map(|count| Log { entries: entries[..count].to_vec() }.encode_to_vec()).to_vec()
 }

@@ -1,4 +1,4 @@
-//! One file per reader of bytes.
+//! The fuzz targets, one file each. `cluster` is a fixture that several of them share.
 
 mod agent;
 mod api;

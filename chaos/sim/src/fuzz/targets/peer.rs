@@ -29,7 +29,8 @@ fn run(input: &[u8]) -> u64 {
             }
             Err(why) => {
                 assert!(!why.is_empty());
-                // Prost names every field on the way in; the beginning is enough.
+                // Prost's error lists the whole path of nested fields; its beginning is enough to classify
+                // it.
                 hash(&why.bytes().take(24).collect::<Vec<u8>>())
             }
         };

@@ -18,7 +18,7 @@ pub(super) const TARGET: Target = Target {
     examples,
 };
 
-/// Where in the log an envelope is read.
+/// The log index at which an envelope is read.
 const PLACE: u64 = 7;
 
 #[derive(Clone, PartialEq, Message)]

@@ -1,4 +1,5 @@
-//! Fuzzes a runner's output on the screen that its shim keeps; a viewer that attaches is sent a snapshot of that screen.
+//! Fuzzes the terminal emulator that keeps a runner's screen on its host. A viewer that attaches is sent a
+//! snapshot of that screen, which must show the same text.
 
 use stratavore_screen::{Screen, Size};
 
@@ -56,7 +57,8 @@ pub(super) const TARGET: Target = Target {
     examples,
 };
 
-/// Small, so that every edge is met; the first byte of the input changes it on the way.
+/// A small screen, so that output often reaches its edges. The input's first byte may resize it halfway
+/// through.
 const SIZE: Size = Size { rows: 5, cols: 12 };
 
 fn run(input: &[u8]) -> u64 {

@@ -1,4 +1,4 @@
-//! Configuration files of the three programs.
+//! Fuzzes the loading of the configuration files of the node, the agent and the command line.
 
 use std::path::Path;
 
@@ -52,7 +52,8 @@ pub(super) const TARGET: Target = Target {
 };
 
 thread_local! {
-    /// These readers take files. The file is private: contexts hold keys, and are not read otherwise.
+    /// The loaders take a path, so the input goes into a file. Only its owner may read the file, because the
+    /// command line refuses saved logins that others can read.
     static FILE: NamedTempFile = file().unwrap_or_else(|error| panic!("no file to write to: {error}"));
 }
 
@@ -83,9 +84,9 @@ fn run(input: &[u8]) -> u64 {
     if let Err(error) = &agent {
         assert!(!error.to_string().is_empty());
     }
-    let said = contexts
+    let kind = contexts
         .map_or_else(|error| hash(&error.to_string().bytes().rev().take(16).collect::<Vec<u8>>()), |_| 1);
-    u64::from(node.is_ok()) ^ u64::from(agent.is_ok()) << 1 ^ said << 2
+    u64::from(node.is_ok()) ^ u64::from(agent.is_ok()) << 1 ^ kind << 2
 }
 
 fn examples() -> Vec<Vec<u8>> {

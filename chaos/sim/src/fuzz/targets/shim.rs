@@ -1,4 +1,5 @@
 //! Fuzzes frames between an agent and a shim, which may be of another version, and the shim's start request.
+//! A shim is the small process that supervises one runner and outlives the agent.
 
 use prost::Message;
 use stratavore_agent::shim::wire::{self, kind};
@@ -33,26 +34,26 @@ fn run(input: &[u8]) -> u64 {
 
 fn body(kind: u8, body: &[u8]) -> u64 {
     let read = match kind {
-        kind::HELLO => again::<wire::Hello>(kind, body),
-        kind::ATTACH => again::<wire::Attach>(kind, body),
-        kind::LEASE => again::<wire::SetLease>(kind, body),
-        kind::STOP => again::<wire::Stop>(kind, body),
-        kind::TYPE => again::<wire::Type>(kind, body),
-        kind::WELCOME => again::<wire::Welcome>(kind, body),
-        kind::STATUS | kind::EXIT => again::<wire::Record>(kind, body),
-        kind::LEASED => again::<wire::Lease>(kind, body),
-        kind::REFUSED => again::<wire::Refused>(kind, body),
+        kind::HELLO => round_trip::<wire::Hello>(kind, body),
+        kind::ATTACH => round_trip::<wire::Attach>(kind, body),
+        kind::LEASE => round_trip::<wire::SetLease>(kind, body),
+        kind::STOP => round_trip::<wire::Stop>(kind, body),
+        kind::TYPE => round_trip::<wire::Type>(kind, body),
+        kind::WELCOME => round_trip::<wire::Welcome>(kind, body),
+        kind::STATUS | kind::EXIT => round_trip::<wire::Record>(kind, body),
+        kind::LEASED => round_trip::<wire::Lease>(kind, body),
+        kind::REFUSED => round_trip::<wire::Refused>(kind, body),
         kind::OUTPUT => wire::parse_output(body).is_some_and(|(offset, stream, data)| {
             let frame = wire::output_frame(offset, stream, data);
             assert_eq!(wire::parse_output(&frame[wire::HEADER_BYTES..]), Some((offset, stream, data)));
             true
         }),
-        _ => again::<wire::Order>(kind, body) | again::<wire::Readiness>(kind, body),
+        _ => round_trip::<wire::Order>(kind, body) | round_trip::<wire::Readiness>(kind, body),
     };
     hash(&[kind, u8::from(read)])
 }
 
-fn again<M: Message + Default + PartialEq>(kind: u8, body: &[u8]) -> bool {
+fn round_trip<M: Message + Default + PartialEq>(kind: u8, body: &[u8]) -> bool {
     let Ok(message) = M::decode(body) else { return false };
     let frame = wire::frame(kind, &message);
     assert_eq!(wire::peek(&frame, usize::MAX), Ok(Some(frame.len())));

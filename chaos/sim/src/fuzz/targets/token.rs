@@ -1,4 +1,4 @@
-//! Join tokens, as people paste them.
+//! Fuzzes the parser of join tokens, which users paste by hand.
 
 use stratavore_certs::{JoinToken, KeyPair, Role, SpkiHash};
 
@@ -20,11 +20,11 @@ fn run(input: &[u8]) -> u64 {
             1
         }
         Err(error) => {
-            let said = error.to_string();
-            let secret = text.split('.').any(|part| part.len() > 20 && said.contains(part));
-            assert!(!secret, "the refusal repeats a part: {said}");
-            // Each number of parts would be a kind of its own.
-            hash(&said.bytes().filter(|byte| !byte.is_ascii_digit()).collect::<Vec<u8>>())
+            let message = error.to_string();
+            let secret = text.split('.').any(|part| part.len() > 20 && message.contains(part));
+            assert!(!secret, "the refusal repeats a part: {message}");
+            // Digits are left out; otherwise each count in the message would be a new kind of result.
+            hash(&message.bytes().filter(|byte| !byte.is_ascii_digit()).collect::<Vec<u8>>())
         }
     }
 }

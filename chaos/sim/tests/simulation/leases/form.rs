@@ -1,6 +1,9 @@
-//! The canonical form of a world, with only what affects its future: how long ago something happened, not when; whether an epoch is the
-//! current one, not its number; that there is a leader, not which node it is. The checker treats worlds with the same form as one state,
-//! so time, terms and replacements need no bound.
+//! The canonical form of a world, with only what affects its future: how long ago something happened, not
+//! when; whether an epoch is the current one, not its number; that there is a leader, not which node it is.
+//! The checker treats worlds with the same form as one state, so time, terms and replacements need no bound.
+//! A host epoch is one period in which a host is admitted; a reboot or a long silence ends it. An agent
+//! renews its host's lease regularly, and the leader answers with a grant. To fence a silent host is to
+//! declare its restartable runners dead, so that they can start elsewhere.
 
 use std::hash::{Hash, Hasher};
 
@@ -8,7 +11,7 @@ use super::world::{HOSTS, LEASE_STEPS, Node, World, epoch, host_clock_ns, host_i
 
 impl Hash for World {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        // Hosts have no names either.
+        // Hosts are interchangeable, so both orders give the same hash.
         of(self, [0, 1]).min(of(self, [1, 0])).hash(hasher);
     }
 }
@@ -25,20 +28,22 @@ struct HostForm {
     live: bool,
     placed: bool,
     rebooted: bool,
-    /// A fence or the end of an earlier boot.
+    /// Whether a fence is proposed, and whether the confirmation of a reboot is.
     proposed: [bool; 2],
-    /// By the clocks of the newest leader, since when the present host epoch and that of the earlier boot are silent.
+    /// How long the newest leader has not heard from the current host epoch, and from that of the earlier
+    /// boot.
     silent_ms: [Option<u128>; 2],
     /// The agent holds the present host epoch.
     connected: bool,
     granted: Option<u64>,
     under_way: Option<u64>,
-    /// Whether it names the host epoch that the agent holds, and the present one.
+    /// For a start order in flight: whether it names the host epoch that the agent holds, and whether it
+    /// names the current one.
     order: Option<(bool, bool)>,
     left_ns: Option<u64>,
 }
 
-/// `order`: of the hosts.
+/// The world's form with its hosts in this order.
 fn of(world: &World, order: [usize; HOSTS]) -> Form {
     let newest = world.nodes.iter().map(|node| node.term).max();
     let leads = |node: &&Node| Some(node.term) == newest && node.leases.is_some();

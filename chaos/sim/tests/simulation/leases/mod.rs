@@ -1,13 +1,16 @@
-//! An exhaustive model check of leases, fences and leader changes: three nodes, two hosts, one runner, clocks that are as wrong as
-//! allowed, crashes, reboots, copied disks, and lost or late messages, in every order and for any length of time. Two incarnations of
-//! the runner never run concurrently. Then each rule is broken in turn, and each time a shortest path to two incarnations is found; `--
-//! --nocapture` prints them.
+//! An exhaustive model check of leases, fences and leader changes: three nodes, two hosts, one runner, clocks
+//! that are as wrong as allowed, crashes, reboots, copied disks, and lost or late messages, in every order
+//! and for any length of time. To fence a silent host is to declare its restartable runners dead, so that
+//! they can start elsewhere. The first test shows that the runner never runs twice at once. Each other test
+//! breaks one rule and finds a shortest path to two concurrent runs; `-- --nocapture` prints them. Test names
+//! start with the rule's number in docs/protocol.md.
 //!
-//! The product's own code makes the leader's decisions (P5, P7, P8: `node/src/leader/lease.rs`, with `waited_enough` of
-//! `model/src/lease.rs`) and decides how long a process may run (P5, P10: `agent/src/supervisor/deadline.rs`). Reimplemented here, in a
-//! line or two each, are the quorum round before a grant (P5: `node/src/leader/liveness.rs`), the outcome of a term's proposals (P7:
-//! `node/src/leader/mod.rs`), what apply does (P3, P8: `model/src/command/{fence_host,confirm_reboot, host_connect}.rs`) and the
-//! kernel's timer (P11: `agent/src/shim/countdown.rs`).
+//! The product's own code makes the leader's decisions (`node/src/leader/lease.rs`, with `waited_enough` of
+//! `model/src/lease.rs`) and decides how long a process may run (`agent/src/supervisor/deadline.rs`).
+//! Reimplemented here, in a line or two each, are the quorum round before a lease is granted
+//! (`node/src/leader/liveness.rs`), the outcome of a term's proposals (`node/src/leader/mod.rs`), what apply
+//! does (`model/src/command/{fence_host,confirm_reboot,host_connect}.rs`) and the kernel's timer
+//! (`agent/src/shim/countdown.rs`).
 
 mod form;
 mod protocol;

@@ -1,8 +1,11 @@
-//! The model's actions, which can happen in any order. The leader's own `Leases` decides grants and fences; the agent's own `Granted`
-//! decides how long a process may run.
+//! The actions of the lease model, which can happen in any order. The leader's own `Leases` decides grants
+//! and fences; the agent's own `AcceptedGrant` decides how long a process may run. An agent renews its host's
+//! lease regularly, and the leader answers with a grant. To fence a silent host is to declare its restartable
+//! runners dead, so that they can start elsewhere. A host epoch is one period in which a host is admitted; a
+//! reboot or a long silence ends it.
 //!
-//! A lost message never arrives and a paused process does nothing, so no action here has to happen. A crashed node is one that does
-//! nothing until it is elected, and then starts with an empty table like any other.
+//! A lost message never arrives and a paused process does nothing, so no action here has to happen. A crashed
+//! node is one that does nothing until it is elected, and then starts with empty timers like any other.
 
 use stateright::{Model, Property};
 use stratavore_agent::supervisor::{AcceptedGrant, DisconnectPolicy};
@@ -16,30 +19,31 @@ use super::world::{
     host_id, leader_clock,
 };
 
-/// One rule of the protocol, broken.
+/// A deliberate violation of one rule of the protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mistake {
-    /// P5: no quorum round between renewal and grant.
+    /// No quorum round between renewal and grant (rule P5 in docs/protocol.md).
     GrantWithoutQuorum,
-    /// P5: a lease lasts from the moment when its grant arrives.
+    /// A lease lasts from the moment when its grant arrives (rule P5).
     LeaseFromReceipt,
-    /// P7: a fence waits since the last renewal or the term's first commit, not since the later of both.
+    /// A fence waits since the last renewal or the term's first commit, not since the later of both (rule
+    /// P7).
     EitherClock,
-    /// P7: a new leader counts the silence before its term as if it had observed it.
+    /// A new leader counts the silence before its term as if it had observed it (rule P7).
     NoWaitAfterElection,
-    /// P7: renewals are granted while a fence is under way.
+    /// Renewals are granted while a fence is under way (rule P7).
     GrantAfterFenceProposal,
-    /// P7: a new leader proposes what the one before it had proposed.
+    /// A new leader proposes what the one before it had proposed (rule P7).
     ForwardedFence,
-    /// P8: a new boot id proves the runners of the old boot dead.
+    /// A new boot id proves the runners of the old boot dead (rule P8).
     NewBootIsDeath,
-    /// P3, P10: a start order is good under any host epoch.
+    /// A start order is good under any host epoch (rules P3, P10).
     LateOrder,
-    /// P10: an idle host, whose grant is old, counts the first deadline from the order.
+    /// An idle host, whose grant is old, counts the first deadline from the order (rule P10).
     LeaseFromOrder,
-    /// P11: nothing ends a process whose agent has stopped.
+    /// Nothing ends a process whose agent has stopped (rule P11).
     NoTimer,
-    /// The underlying assumption: a host's clock is at most 1 % slow.
+    /// A host's clock is 5 % slow, although the protocol assumes at most 1 %.
     SlowClock,
 }
 
@@ -59,7 +63,7 @@ pub(crate) enum Action {
         proposal_survives: bool,
     },
     ProposalIsCommitted,
-    /// Its renewal is granted by `node`.
+    /// `node` grants the host's renewal.
     HostRenews {
         host: usize,
         node: usize,
@@ -99,7 +103,7 @@ impl Protocol {
         }
     }
 
-    /// P11: the kernel kills at the deadline, whichever processes are stopped or gone.
+    /// The kernel kills at the deadline, whichever processes are stopped or gone (rule P11).
     fn time_passes(&self, world: &mut World) -> Option<()> {
         world.now += 1;
         let now_ns = self.clock_ns(world.now);
@@ -107,10 +111,10 @@ impl Protocol {
             host.deadline_ns.take_if(|deadline_ns| *deadline_ns <= now_ns && !self.is(Mistake::NoTimer));
         }
         let leader = (0..NODES).find(|node| has_quorum(world, *node));
-        leader.map_or(Some(()), |leader| self.look(world, leader))
+        leader.map_or(Some(()), |leader| self.tick(world, leader))
     }
 
-    /// Up to the first commit of the new term, which is when its clocks begin (P7).
+    /// Elects the node and commits the first entry of its term, which is when its timers start (rule P7).
     fn elected(&self, world: &mut World, node: usize, proposal_survives: bool) -> Option<()> {
         (proposal_survives <= world.proposed.is_some()).then_some(())?;
         if proposal_survives && let Some(proposal) = world.proposed {
@@ -122,17 +126,17 @@ impl Protocol {
             let before = world.now - LEASE_STEPS;
             leases = Leases::new(leader_clock(before));
             let idle = State { placed_on: None, ..world.applied.clone() };
-            (before + 1..world.now).for_each(|step| drop(look(&mut leases, step, &idle)));
+            (before + 1..world.now).for_each(|step| drop(tick(&mut leases, step, &idle)));
         }
         let term = world.nodes.iter().map(|node| node.term).max()? + 1;
         world.nodes[(node + 1) % NODES] = Node { term, leases: None };
         world.nodes[node] = Node { term, leases: Some(leases) };
-        self.look(world, node)
+        self.tick(world, node)
     }
 
-    fn look(&self, world: &mut World, node: usize) -> Option<()> {
+    fn tick(&self, world: &mut World, node: usize) -> Option<()> {
         let leases = world.nodes[node].leases.as_mut()?;
-        for command in look(leases, world.now, &world.applied) {
+        for command in tick(leases, world.now, &world.applied) {
             if self.is(Mistake::GrantAfterFenceProposal) {
                 leases.on_proposed(&command, true);
             }
@@ -147,8 +151,8 @@ impl Protocol {
         Some(())
     }
 
-    /// P5. A renewal arrives and is confirmed instantly, which is the worst case: its lease counts from when it was sent, the leader's
-    /// timer from when it arrived.
+    /// A renewal arrives and is confirmed instantly, which is the worst case: its lease counts from when it
+    /// was sent, the leader's timer from when it arrived (rule P5).
     fn renew(&self, world: &mut World, host: usize, node: usize) -> Option<()> {
         (has_quorum(world, node) || self.is(Mistake::GrantWithoutQuorum)).then_some(())?;
         let named = world.hosts[host].epoch;
@@ -186,7 +190,8 @@ impl Protocol {
         Some(())
     }
 
-    /// P10: armed with the newest grant of the host epoch that the order names, if that leaves any time.
+    /// Starts the process with a deadline from the newest grant, if the order names the agent's host epoch
+    /// and the deadline has not passed (rule P10).
     fn start(&self, world: &mut World, host: usize) -> Option<()> {
         let now_ns = self.clock_ns(world.now);
         let (now, host) = (world.now, &mut world.hosts[host]);
@@ -208,9 +213,10 @@ impl Protocol {
         granted.first_deadline(DisconnectPolicy { keep: false, hold_ms: LEASE_MS }).ns()
     }
 
-    /// The cluster hears of a new boot; its runner waits until the old one has been silent for long enough (P8).
+    /// The cluster hears of a new boot; its runner waits until the old one has been silent for long enough
+    /// (rule P8).
     fn boot(&self, world: &mut World, host: usize) -> Option<()> {
-        // Without it the other mistakes show just as well, in a tenth of the states.
+        // The other bugs are found without reboots, in a tenth of the states.
         let played = self.mistake.is_none_or(|mistake| mistake == Mistake::NewBootIsDeath);
         (played && is_led(world)).then_some(())?;
         let state = &mut world.applied;
@@ -228,14 +234,16 @@ impl Protocol {
     }
 }
 
-/// Twice in a step: a leader that was away for half a lease starts its clocks again (P13).
-fn look(leases: &mut Leases, now: u64, state: &State) -> Vec<Command> {
+/// Ticks the timers twice in each step, because a leader that has not ticked for half a lease restarts them
+/// (rule P13).
+fn tick(leases: &mut Leases, now: u64, state: &State) -> Vec<Command> {
     let now = leader_clock(now);
     leases.on_tick(now - leader_clock(1) / 2, state);
     leases.on_tick(now, state)
 }
 
-/// Whether a majority has voted in no later term: its lead is confirmed, and what it appends is committed.
+/// Whether the node leads and a majority has voted in no later term, so that it can confirm its lead and
+/// commit.
 fn has_quorum(world: &World, node: usize) -> bool {
     let Node { term, leases } = &world.nodes[node];
     leases.is_some() && world.nodes.iter().filter(|other| other.term <= *term).count() > NODES / 2
@@ -252,7 +260,7 @@ fn place(world: &mut World, host: usize) -> Option<()> {
     Some(())
 }
 
-/// P3: only an agent that has ended the runners of an earlier host epoch gets the current one.
+/// Only an agent that has ended the runners of an earlier host epoch gets the current one (rule P3).
 fn connect(world: &mut World, host: usize) -> Option<()> {
     let present = world.applied.hosts[host].live;
     (is_led(world) && present != Some(world.hosts[host].epoch)).then_some(())?;
@@ -281,7 +289,7 @@ impl Model for Protocol {
         hosts[0].order = Some(1);
         let applied = State { index: 2, placed_on: Some(0), hosts: [row(1), row(2)] };
         let mut world = World { now, nodes, hosts, applied, proposed: None };
-        self.look(&mut world, 0);
+        self.tick(&mut world, 0);
         vec![world]
     }
 

@@ -1,7 +1,10 @@
-//! The model's state: three nodes, two hosts, one runner, what the log records about them, and the messages in flight.
+//! The state of the lease model: three nodes, two hosts, one runner, what the log records about them, and the
+//! messages in flight. An agent renews its host's lease regularly, and the leader answers with a grant. To
+//! fence a silent host is to declare its restartable runners dead, so that they can start elsewhere. A host
+//! epoch is one period in which a host is admitted; a reboot or a long silence ends it.
 //!
-//! Time advances in half leases. Each clock is as wrong as the rules allow, in the unsafe direction: two steps are 0.99 leases to a host
-//! and 1.01 to a node, so a decision that is one step early is detected.
+//! Time advances in half leases. Each clock is as wrong as the rules allow, in the unsafe direction: two
+//! steps are 0.99 leases to a host and 1.01 to a node, so a decision that is one step early is detected.
 
 use std::time::Duration;
 
@@ -14,7 +17,7 @@ pub(crate) const HOSTS: usize = 2;
 
 pub(crate) const LEASE_STEPS: u64 = 2;
 const STEP_MS: u64 = 100;
-/// Also the runner's hold.
+/// The length of a lease, which is also how long the runner may live without contact.
 pub(crate) const LEASE_MS: u64 = LEASE_STEPS * STEP_MS;
 const NS_PER_MS: u64 = 1_000_000;
 
@@ -44,7 +47,7 @@ pub(crate) struct World {
     pub(crate) nodes: [Node; NODES],
     pub(crate) hosts: [Host; HOSTS],
     pub(crate) applied: State,
-    /// In the log of the newest leader, and not known to be committed.
+    /// An entry in the newest leader's log that is not known to be committed.
     pub(crate) proposed: Option<Proposal>,
 }
 
@@ -52,11 +55,12 @@ pub(crate) struct World {
 pub(crate) struct Node {
     /// The highest term it has voted in; on its disk.
     pub(crate) term: u64,
-    /// While it believes to lead.
+    /// Its lease timers, while it believes it is the leader.
     pub(crate) leases: Option<Leases>,
 }
 
-/// What a leader's clocks ask for: the end of a host epoch, or of what ran under an earlier boot.
+/// What a leader proposes when a timer expires: a fence, or (`reboot`) the end of what ran under an earlier
+/// boot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Proposal {
     pub(crate) host: usize,
@@ -67,7 +71,7 @@ pub(crate) struct Proposal {
 /// A host with its agent and the runner's process.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Host {
-    /// As the agent knows it.
+    /// The host epoch as the agent knows it.
     pub(crate) epoch: u64,
     /// The send time of the renewal that the newest grant echoes.
     pub(crate) granted: Option<u64>,
@@ -75,14 +79,14 @@ pub(crate) struct Host {
     pub(crate) under_way: Option<u64>,
     /// The host epoch that a start order on its way names.
     pub(crate) order: Option<u64>,
-    /// Of the runner's process, if there is one.
+    /// The deadline of the runner's process; `None` if there is no process.
     pub(crate) deadline_ns: Option<u64>,
 }
 
 /// The replicated state, as far as it matters here.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct State {
-    /// Of the newest entry that made a host epoch.
+    /// The index of the newest entry that began a host epoch.
     pub(crate) index: u64,
     /// Where the runner is; none while it waits for a place.
     pub(crate) placed_on: Option<usize>,
@@ -91,14 +95,14 @@ pub(crate) struct State {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct HostRow {
-    /// None after a fence.
+    /// The current host epoch; `None` after a fence.
     pub(crate) live: Option<u64>,
     /// The host epoch of the boot under which the runner was placed, while the leader waits out its silence.
     pub(crate) rebooted: Option<u64>,
 }
 
 impl State {
-    /// Refused when the proposal is out of date.
+    /// Applies the proposal, unless its host epoch is out of date.
     pub(crate) fn apply(&mut self, Proposal { host, host_epoch, reboot }: Proposal) {
         let row = &mut self.hosts[host];
         let named = if reboot { &mut row.rebooted } else { &mut row.live };
@@ -120,9 +124,9 @@ impl Applied for State {
         let view = |(host, row): (usize, &HostRow)| HostView {
             host: host_id(host),
             live: row.live.map(epoch),
-            // Whether a host is shown as reachable decides about nothing here.
+            // Whether a host is shown as reachable does not matter in this model.
             ready: false,
-            // One runner is covered by one entry.
+            // With only one runner, no fence needs a second entry.
             fenced: None,
             rebooted: row.rebooted.map(epoch),
             unlisted: false,
