@@ -39,9 +39,10 @@ const USER_RECORDS: &str = "/run/userdb";
 #[derive(Debug, Clone)]
 pub(crate) struct Accounts {
     config: AgentSection,
-    cluster: String,
-    host: String,
-    data: PathBuf,
+    cluster_id: String,
+    host_id: String,
+    /// The agent's data directory.
+    data_dir: PathBuf,
     /// Why this agent cannot use accounts, if it cannot.
     unavailable: Option<String>,
 }
@@ -49,9 +50,10 @@ pub(crate) struct Accounts {
 /// One person's account. Its gid equals its uid.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Account {
-    /// The person's name in the cluster.
+    /// The person's name in the cluster, in the form `user/NAME`.
     pub(crate) person: String,
     pub(crate) uid: u32,
+    /// `ACCOUNTS/HOST/PERSON`.
     dir: PathBuf,
 }
 
@@ -79,9 +81,9 @@ impl Accounts {
             }
             unavailable => Ok(Self {
                 config: config.clone(),
-                cluster: membership.cluster_id.clone(),
-                host: membership.host_id.clone(),
-                data: data.into(),
+                cluster_id: membership.cluster_id.clone(),
+                host_id: membership.host_id.clone(),
+                data_dir: data.into(),
                 unavailable,
             }),
         }
@@ -90,8 +92,8 @@ impl Accounts {
     /// The host features that tell the scheduler and `stratavore doctor` whether accounts are available, and whether they are
     /// mandatory.
     pub(crate) fn features(&self) -> Vec<String> {
-        let all =
-            [("isolation:user", self.unavailable.is_none()), ("isolation:always", self.isolates(false))];
+        let isolates_unasked = self.isolates(false);
+        let all = [("isolation:user", self.unavailable.is_none()), ("isolation:always", isolates_unasked)];
         all.into_iter().filter(|(_, has)| *has).map(|(name, _)| name.into()).collect()
     }
 
@@ -108,9 +110,9 @@ impl Accounts {
         let name = short_name(person)
             .ok_or_else(|| io::Error::other("the nodes do not say whose runner it is; update them"))?;
         // The data directory may have been created before this host joined, with access for everyone.
-        fs::set_permissions(&self.data, Permissions::from_mode(0o700))?;
+        fs::set_permissions(&self.data_dir, Permissions::from_mode(0o700))?;
         let root = &self.config.accounts_dir;
-        let (uids, host) = (root.join("uids"), root.join(&self.host));
+        let (uids, host) = (root.join("uids"), root.join(&self.host_id));
         if !root.exists() {
             fs::create_dir_all(root)?;
             create_owned_dir(root, (0, 0), 0o755)?;
@@ -118,12 +120,13 @@ impl Accounts {
         check_reachable(&root.canonicalize()?)?;
         [&uids, &host].into_iter().try_for_each(|dir| create_owned_dir(dir, (0, 0), 0o755))?;
         let dir = host.join(name);
-        // An existing account keeps its uid, even if the configured range has changed.
+        // An existing account keeps its uid, even if the configured range has changed. Root owns the directory, so its group
+        // tells the uid.
         let uid = match dir.metadata().map(|found| found.gid()) {
             Ok(uid @ UID_MIN..) => uid,
             _ => reserve_uid(
                 &uids,
-                &format!("{}/{name}", self.cluster),
+                &format!("{}/{name}", self.cluster_id),
                 self.config.uid_min,
                 self.config.uid_max,
             )?,
@@ -140,6 +143,7 @@ impl Accounts {
 }
 
 impl Account {
+    /// The Unix user name.
     pub(crate) fn name(&self) -> String {
         format!("sv-{}", short_name(&self.person).unwrap_or_default())
     }
@@ -192,7 +196,7 @@ fn short_name(person: &str) -> Option<&str> {
     person.strip_prefix("user/").filter(is_plain)
 }
 
-/// Why this agent cannot run anything under another user.
+/// Why this agent cannot run anything under another user, or `None` if it can.
 fn why_unavailable(uid_min: u32, uid_max: u32) -> Option<String> {
     let needed = CapabilitySet::SETUID
         | CapabilitySet::SETGID
@@ -200,6 +204,7 @@ fn why_unavailable(uid_min: u32, uid_max: u32) -> Option<String> {
         | CapabilitySet::FOWNER
         | CapabilitySet::KILL
         | CapabilitySet::DAC_OVERRIDE;
+    // Each line of such a map is `FIRST-ID-INSIDE FIRST-ID-OUTSIDE COUNT`. One line must cover the whole range.
     let is_mapped = |map: &str| {
         // A kernel without user namespaces has no such file.
         let Ok(text) = fs::read_to_string(map) else { return true };
@@ -223,13 +228,14 @@ fn why_unavailable(uid_min: u32, uid_max: u32) -> Option<String> {
     }
 }
 
-/// Checks that every user can reach `root` and that only root can change the path to it. Anyone else who could change it could redirect
-/// the agent's writes.
+/// Checks that every user can reach the directory `root`, and that only the superuser can change the path to it.
+/// Anyone else who could change it could redirect the agent's writes.
 fn check_reachable(root: &Path) -> io::Result<()> {
     for dir in root.ancestors() {
         let found = dir.metadata()?;
-        let is_shared = found.mode() & 0o022 != 0 && (dir == root || found.mode() & 0o1000 == 0);
-        if found.uid() != 0 || is_shared || found.mode() & 0o001 == 0 {
+        // Others may write to an ancestor of `root` only if it is sticky, as `/tmp` is.
+        let others_write = found.mode() & 0o022 != 0 && (dir == root || found.mode() & 0o1000 == 0);
+        if found.uid() != 0 || others_write || found.mode() & 0o001 == 0 {
             let dir = dir.display();
             return Err(io::Error::other(format!(
                 "{dir} must be open to every user and writable by root only; or choose another agent.accounts_dir"

@@ -25,6 +25,12 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 /// The time allowed for the answer once connected. It is longer, because a list may have ten thousand names.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Any node may answer from its own state, even if that is slightly out of date.
+const ALLOW_STALE: bool = true;
+
+/// The name filter that matches every project.
+const ALL_PROJECTS: &str = "";
+
 const DESCRIPTION_CHARS_MAX: usize = 80;
 
 /// The most paths that are offered.
@@ -33,7 +39,7 @@ const PATHS_MAX: usize = 1000;
 /// Names of projects.
 pub(crate) fn projects() -> ArgValueCompleter {
     cluster_completer(async |app| {
-        let projects = read::projects(app, "", true).await?;
+        let projects = read::projects(app, ALL_PROJECTS, ALLOW_STALE).await?;
         Ok(projects.into_iter().map(|project| (project.name, project.path)).collect())
     })
 }
@@ -41,7 +47,7 @@ pub(crate) fn projects() -> ArgValueCompleter {
 /// Names of live runners.
 pub(crate) fn runners() -> ArgValueCompleter {
     cluster_completer(async |app| {
-        let (runners, _) = read::runners(app, &RunnerFilter::default(), true).await?;
+        let (runners, _) = read::runners(app, &RunnerFilter::default(), ALLOW_STALE).await?;
         Ok(runners.into_iter().map(|runner| (runner.name, runner.id)).collect())
     })
 }
@@ -67,7 +73,8 @@ pub(crate) fn channels() -> ArgValueCompleter {
 /// Names of hosts.
 pub(crate) fn hosts() -> ArgValueCompleter {
     cluster_completer(async |app| {
-        let hosts = read::hosts(app, false, true).await?.hosts;
+        let include_removed = false;
+        let hosts = read::hosts(app, include_removed, ALLOW_STALE).await?.hosts;
         Ok(hosts.into_iter().map(|host| (host.name, host.id)).collect())
     })
 }
@@ -136,7 +143,7 @@ pub(crate) fn topics() -> ArgValueCompleter {
 /// Ids of nodes.
 pub(crate) fn nodes() -> ArgValueCompleter {
     cluster_completer(async |app| {
-        let status = read::status(app.client()?, true, client::READ_TIMEOUT).await?;
+        let status = read::status(app.client()?, ALLOW_STALE, client::READ_TIMEOUT).await?;
         Ok(status.nodes.into_iter().map(|node| (node.id.to_string(), node.address)).collect())
     })
 }
@@ -172,25 +179,26 @@ pub(crate) fn with_paths(grammar: clap::Command) -> clap::Command {
 /// directory.
 fn paths(typed: &OsStr) -> Vec<CompletionCandidate> {
     let typed = typed.to_string_lossy();
-    let (dir, start) = typed.split_at(typed.rfind('/').map_or(0, |at| at + 1));
+    let (dir, prefix) = typed.split_at(typed.rfind('/').map_or(0, |at| at + 1));
     let below_home = dir.strip_prefix("~/").and_then(|rest| Some(std::env::home_dir()?.join(rest)));
-    let place = below_home.unwrap_or_else(|| Path::new(".").join(dir));
-    let entries = std::fs::read_dir(&place).into_iter().flatten().flatten();
+    let dir_path = below_home.unwrap_or_else(|| Path::new(".").join(dir));
+    let entries = std::fs::read_dir(&dir_path).into_iter().flatten().flatten();
     let mut names: Vec<_> = entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
-    names.retain(|name| name.starts_with(start) && !(start.is_empty() && name.starts_with('.')));
+    names.retain(|name| name.starts_with(prefix) && !(prefix.is_empty() && name.starts_with('.')));
     names.sort_unstable();
     if names.len() > PATHS_MAX {
         // Keep the last name. The shell inserts the common prefix of all candidates, and that prefix must not grow when names are
         // dropped.
         names.drain(PATHS_MAX - 1..names.len() - 1);
     }
-    let offer = |name: String| format!("{dir}{name}{}", if place.join(&name).is_dir() { "/" } else { "" });
+    let offer = |name: String| format!("{dir}{name}{}", if dir_path.join(&name).is_dir() { "/" } else { "" });
     names.into_iter().map(offer).map(CompletionCandidate::new).collect()
 }
 
 /// Pairs of a candidate and its description.
 type Names = Vec<(String, String)>;
 
+/// Makes a completer that offers the names that `fetch` gets from the cluster.
 fn cluster_completer(
     fetch: impl AsyncFn(&App) -> Result<Names> + Send + Sync + 'static,
 ) -> ArgValueCompleter {
@@ -203,6 +211,7 @@ fn fetch_names(fetch: &impl AsyncFn(&App) -> Result<Names>) -> Option<Names> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
     let limit = |default| app.globals.timeout.unwrap_or(default);
     let names = runtime.block_on(async {
+        // This call sends nothing. It only connects, so that connecting has a time limit of its own.
         let connected = app.client().ok()?.attempt_once(async |_| Ok(tonic::Response::new(())));
         tokio::time::timeout(limit(CONNECT_TIMEOUT), connected).await.ok()?.ok()?;
         tokio::time::timeout(limit(ANSWER_TIMEOUT), fetch(&app)).await.ok()?.ok()
@@ -213,15 +222,16 @@ fn fetch_names(fetch: &impl AsyncFn(&App) -> Result<Names>) -> Option<Names> {
 
 /// Reads the options that select a cluster from the line being completed, or else from the environment.
 fn typed_globals() -> Globals {
+    // The shell runs this program with `--` followed by the words of the line.
     let words: Vec<String> = std::env::args().skip_while(|word| word != "--").skip(1).collect();
     let value = |flag: &str| {
         let at = words.iter().position(|word| word == flag)?;
         words.get(at + 1).cloned()
     };
-    let from = |flag: &str, variable: &str| value(flag).or_else(|| crate::session::variable(variable));
+    let flag_or_env = |flag: &str, name: &str| value(flag).or_else(|| crate::session::variable(name));
     Globals {
-        context: from("--context", "STRATAVORE_CONTEXT"),
-        cluster: from("--cluster", "STRATAVORE_CLUSTER")
+        context: flag_or_env("--context", "STRATAVORE_CONTEXT"),
+        cluster: flag_or_env("--cluster", "STRATAVORE_CLUSTER")
             .map(|list| list.split(',').map(str::to_owned).collect())
             .unwrap_or_default(),
         timeout: value("--timeout").and_then(|text| crate::args::value::duration(&text).ok()),
@@ -250,7 +260,7 @@ pub(crate) fn with_projects(mut grammar: clap::Command) -> clap::Command {
     let completes_first_word = std::env::args_os().nth(1).is_some_and(|word| word == "--") && is_first_word();
     if completes_first_word {
         let project_names = fetch_names(&async |app: &App| {
-            let projects = read::projects(app, "", true).await?;
+            let projects = read::projects(app, ALL_PROJECTS, ALLOW_STALE).await?;
             Ok(projects.into_iter().map(|project| (project.name, project.path)).collect())
         });
         for (name, path) in project_names.unwrap_or_default() {

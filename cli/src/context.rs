@@ -100,6 +100,7 @@ pub(crate) fn resolve(globals: &Globals) -> Result<Target> {
     Ok(target)
 }
 
+/// Explains why no context could be selected.
 fn resolve_failure(globals: &Globals, error: &ContextError) -> Failure {
     let what = globals.context.as_ref().map(|name| format!("cannot use context {name}"));
     let unusable = |exit, next: String| {
@@ -107,6 +108,7 @@ fn resolve_failure(globals: &Globals, error: &ContextError) -> Failure {
         Failure::new(exit, what).cause(chain(error)).next(next)
     };
     match error {
+        // The file is a configuration of the node or the agent, and not a contexts file.
         ContextError::Configuration { .. } => {
             return unusable(
                 Exit::Usage,
@@ -120,6 +122,7 @@ fn resolve_failure(globals: &Globals, error: &ContextError) -> Failure {
                     .into(),
             );
         }
+        // Other users have access to the file, which holds a private key.
         ContextError::Exposed { path, .. } => {
             return unusable(Exit::Permission, format!("chmod 600 {}", path.display()));
         }
@@ -215,7 +218,8 @@ mod tests {
                 certificate: String::new(),
                 key: String::new(),
             };
-            contexts.put(name, context, name == "a").unwrap();
+            let make_current = name == "a";
+            contexts.put(name, context, make_current).unwrap();
         }
         contexts.save(&dir.join("contexts.yaml")).unwrap();
     }

@@ -25,7 +25,10 @@ use crate::tx::{Counters, Tx};
 /// Applies one committed entry, deterministically. It never unwinds: after a panic the entry is rolled back and refused with
 /// `internal_error`, and a `system.alert` event is emitted (rule P23 in docs/protocol.md). Any other refused entry is rolled back too; if a
 /// person sent it, an event records the refusal.
+///
+/// `changes` collects the changed rows, which the caller then persists.
 pub fn apply(state: &mut State, changes: &mut Changes, at: LogPosition, entry: &Entry) -> Outcome {
+    // The counters number the events and queue positions within this entry. The parts of a batch share them.
     let mut counters = Counters::default();
     let Command::Batch(entries) = &entry.command else {
         return transact_catching_panics(
@@ -46,7 +49,7 @@ pub fn apply(state: &mut State, changes: &mut Changes, at: LogPosition, entry: &
     let mut replies = Vec::with_capacity(entries.len());
     for part in entries {
         // Use the leader's timestamp on the batch, because an entry inside it may come from a machine whose clock is wrong (rule P4).
-        // Clusters before version 6 use each entry's own.
+        // Clusters before version 6 use each part's own timestamp.
         let time = if state.is_at(VERSION_6) { entry.at } else { part.at };
         let outcome = transact_catching_panics(
             state,
@@ -71,6 +74,7 @@ pub(crate) struct Stamped<'a> {
 
 type Transact = fn(&mut State, &mut Changes, LogPosition, Stamped<'_>, &mut Counters) -> Outcome;
 
+/// Runs `transact`. If it panics, the entry is refused, and an alert event says so.
 fn transact_catching_panics(
     state: &mut State,
     changes: &mut Changes,
@@ -91,6 +95,7 @@ fn transact_catching_panics(
     })
 }
 
+/// Applies one entry, or part of a batch, in a transaction of its own.
 fn transact(
     state: &mut State,
     changes: &mut Changes,
@@ -115,6 +120,7 @@ fn transact(
 }
 
 enum Decision {
+    /// The command was applied now.
     Done(Reply),
     /// The request is a retry. It gets the remembered reply, and nothing is applied (rule P25).
     Replayed(Reply),
@@ -124,8 +130,9 @@ fn check_and_apply(tx: &mut Tx<'_>, entry: &Entry) -> Result<Decision, Rejected>
     check_term(tx, entry)?;
     check_actor(tx, entry)?;
     check_version(tx, &entry.command)?;
-    let remembered = entry.request_id.zip(entry.command.payload_hash());
-    if let Some((request_id, payload)) = remembered {
+    // A dedup row is kept only if the entry has a request id and its command has a hash, by which a retry is recognised.
+    let dedup_identity = entry.request_id.zip(entry.command.payload_hash());
+    if let Some((request_id, payload)) = dedup_identity {
         if let Some(row) = tx.state().dedup(&entry.actor, request_id) {
             return replay(tx, row, &payload).map(Decision::Replayed);
         }
@@ -133,8 +140,9 @@ fn check_and_apply(tx: &mut Tx<'_>, entry: &Entry) -> Result<Decision, Rejected>
     }
     history::check_backlog(tx, &entry.command)?;
     crate::role::check(tx.state(), &entry.actor, &entry.command)?;
+    // `stored` is the short form of the reply that is remembered for retries.
     let Success { reply, stored } = entry.command.apply(tx)?;
-    if let Some((request_id, payload)) = remembered {
+    if let Some((request_id, payload)) = dedup_identity {
         let (actor, at) = (entry.actor.clone(), tx.now());
         tx.put(Row::from(DedupRecord { actor, request_id, payload, at, reply: stored }));
     }
@@ -168,6 +176,7 @@ fn check_version(tx: &Tx<'_>, command: &Command) -> Result<(), Rejected> {
     Err(Rejected::new(Code::NotFinalized, message, next))
 }
 
+/// Refuses an entry unless the cluster exists, and the entry's sender is registered and may send this kind of command.
 fn check_actor(tx: &Tx<'_>, entry: &Entry) -> Result<(), Rejected> {
     let state = tx.state();
     match (state.cluster().is_some(), &entry.command) {
@@ -178,13 +187,13 @@ fn check_actor(tx: &Tx<'_>, entry: &Entry) -> Result<(), Rejected> {
         }
         (true, _) => {}
     }
-    let present = match &entry.actor {
+    let is_registered = match &entry.actor {
         Actor::System => true,
         Actor::Node(id) => state.node(*id).is_some_and(|node| !node.removed),
         Actor::Host(id) => state.host(*id).is_some_and(|host| host.state != HostState::Removed),
         Actor::User(name) => state.user(name).is_some_and(|user| !user.removed),
     };
-    if !present {
+    if !is_registered {
         let message = format!("{} is not registered, or was removed", entry.actor);
         return Err(Rejected::new(Code::IdentityRemoved, message, "join again with a new token"));
     }
@@ -204,6 +213,7 @@ fn check_request_id(tx: &Tx<'_>, request_id: uuid::Uuid) -> Result<(), Rejected>
         return Err(Rejected::new(Code::TooMany, message, "retry in a minute"));
     }
     let Some(id_time) = v7_time(&request_id) else { return Ok(()) };
+    // The replies to requests from before `dedup_floor` may have been forgotten.
     if id_time < clock.dedup_floor || id_time < clock.now.minus(dedup::WINDOW_MS) {
         let message = format!(
             "by this machine's clock the request is {} older than the cluster's time, and what is so old is not \
@@ -240,6 +250,7 @@ fn format_duration(ms: u64) -> String {
     unit.map_or_else(|| format!("{} seconds", ms / 1000), |(length, name)| format!("{} {name}", ms / length))
 }
 
+/// Rebuilds the reply that a dedup row remembers. `payload` is the hash of the retried command, and must match that of the original.
 fn replay(tx: &Tx<'_>, row: &DedupRecord, payload: &[u8; 32]) -> Result<Reply, Rejected> {
     if row.payload != *payload {
         let message = format!("request id {} was used for another request", row.request_id);

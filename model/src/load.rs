@@ -1,5 +1,6 @@
 //! The load that runners put on a host: the sums of what they reserve, and the groups that they belong to or forbid. The scheduler and the
-//! placement checks read it. A group is a named set of runners that are placed with regard to each other.
+//! placement checks read it. A group is a named set of runners that are placed with regard to each other. Here a group is
+//! represented by its key, a hash of its name.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,7 +12,9 @@ use crate::fit::Need;
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct HostLoad {
     pub runners: u32,
+    /// The host's capacity for runners is counted in slots. This many are reserved.
     pub slots: u32,
+    /// In thousandths of a CPU.
     pub cpu_milli: u64,
     pub memory_bytes: u64,
     /// The countable resources and groups, or `None` if there are none.
@@ -23,6 +26,7 @@ pub struct HostLoad {
     recent: Vec<u64>,
 }
 
+/// Once `recent` has this many keys, further ones go to `named`.
 const RECENT_MAX: usize = 32;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -49,7 +53,8 @@ impl HostLoad {
         self.cpu_milli = self.cpu_milli.saturating_add(need.cpu_milli);
         self.memory_bytes = self.memory_bytes.saturating_add(need.memory_bytes);
         if self.recent.len() >= RECENT_MAX || !need.constraints.resources.is_empty() {
-            return self.count_named(need.constraints, true);
+            let adding = true;
+            return self.count_named(need.constraints, adding);
         }
         for key in keys(need.constraints) {
             self.recent.push(key);
@@ -57,6 +62,7 @@ impl HostLoad {
         }
     }
 
+    /// Adds one runner's countable resources and groups to `named`, or subtracts them if `adding` is false.
     pub(crate) fn count_named(&mut self, constraints: &Constraints, adding: bool) {
         let mut keys = keys(constraints).peekable();
         if keys.peek().is_none() && constraints.resources.is_empty() {
@@ -76,9 +82,10 @@ impl HostLoad {
         if adding {
             self::keys(constraints).for_each(|key| self.filter[filter_word(key)] |= filter_bits(key));
         } else {
+            // A Bloom filter cannot forget a key, so it is rebuilt.
             self.filter = [0; 8];
-            let left = groups.iter().map(|(key, _)| key).chain(&self.recent);
-            left.for_each(|key| self.filter[filter_word(*key)] |= filter_bits(*key));
+            let remaining = groups.iter().map(|(key, _)| key).chain(&self.recent);
+            remaining.for_each(|key| self.filter[filter_word(*key)] |= filter_bits(*key));
         }
         if resources.is_empty() && groups.is_empty() {
             self.named = None;
@@ -110,12 +117,13 @@ impl HostLoad {
         if self.filter[filter_word(key)] & filter_bits(key) != filter_bits(key) {
             return 0;
         }
-        let recent = self.recent.iter().map(|it| u32::from(*it == key)).sum::<u32>();
+        let recent = self.recent.iter().map(|other| u32::from(*other == key)).sum::<u32>();
         let groups = self.named.as_ref().map_or(&[][..], |named| &named.groups);
         recent + groups.binary_search_by_key(&key, |(key, _)| *key).map_or(0, |at| groups[at].1)
     }
 }
 
+/// The keys under which a runner is counted: that of its own group, and the complement of the key of each group that it forbids.
 fn keys(constraints: &Constraints) -> impl Iterator<Item = u64> {
     let forbidden = constraints.forbid.iter().filter_map(Condition::group).map(|group| !group.key);
     constraints.group.iter().map(|group| group.key).chain(forbidden)

@@ -1,9 +1,9 @@
 //! Decides when a host may switch to a later incarnation of its cluster. The cluster's *incarnation* is a number that each restore or
 //! forced recovery raises.
 //!
-//! A host stays with the incarnation that it *follows* for as long as that one's nodes answer, because a later one may have been
-//! created from a backup, or from a node that was cut off, while a quorum of the old nodes is still serving (rule P1 in
-//! docs/protocol.md).
+//! A host *follows* one incarnation, and stays with it for as long as its nodes answer (rule P1 in docs/protocol.md). A later
+//! incarnation is no reason to switch: it may have been created from a backup, or from a node that was cut off, while a quorum of the
+//! old nodes is still serving.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -13,39 +13,40 @@ use tokio::time::Instant;
 /// How long all nodes of the followed incarnation must be unresponsive before the host may switch: enough for several elections.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Whether a refusal with this code shows that the cluster is serving, because it takes a quorum to decide it.
+/// Whether a refusal with this code shows that the cluster is serving. It does if the refusal takes a quorum to decide.
 #[must_use]
 pub fn proves_quorum(code: &str) -> bool {
     ["fenced", "stale_connection", "duplicate_host", "too_many"].contains(&code)
 }
 
-/// Whether another incarnation may be followed when no node of the current one has answered for this long.
+/// Whether another incarnation may be followed when no node of the current one has answered for the time `silent`.
 #[must_use]
 pub const fn may_switch_incarnation(silent: Duration) -> bool {
     silent.as_nanos() >= TIMEOUT.as_nanos()
 }
 
-/// When a node of the followed incarnation last answered a lease renewal or a connection request, even with a refusal. Clones share the
-/// value.
+/// Tracks when a node of the followed incarnation last answered this host's lease renewal (its heartbeat) or connection request. A
+/// refusal counts as an answer too. Clones share the value.
 #[derive(Debug, Clone)]
 pub(super) struct FollowedIncarnation {
-    answered: Arc<Mutex<Instant>>,
+    /// When the timeout starts. After an idle grant this is in the future.
+    timeout_start: Arc<Mutex<Instant>>,
 }
 
 impl FollowedIncarnation {
     /// Starts the timeout now, so that a newly started agent also waits for the nodes of its incarnation.
     pub(super) fn new() -> Self {
-        Self { answered: Arc::new(Mutex::new(Instant::now())) }
+        Self { timeout_start: Arc::new(Mutex::new(Instant::now())) }
     }
 
     pub(super) fn record_answer(&self) {
         self.record_idle_grant(Duration::ZERO);
     }
 
-    /// Records an answer that lets this host pause its renewals. The timeout starts after the pause, since the host sends nothing until
-    /// then.
+    /// Records an idle grant: an answer that lets this host pause its renewals. The timeout starts after the pause, since the host sends
+    /// nothing until then.
     pub(super) fn record_idle_grant(&self, pause: Duration) {
-        *self.answered.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now() + pause;
+        *self.timeout_start.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now() + pause;
     }
 
     /// Whether another incarnation may be followed.
@@ -54,8 +55,8 @@ impl FollowedIncarnation {
     }
 
     fn has_timed_out_at(&self, now: Instant) -> bool {
-        let answered = *self.answered.lock().unwrap_or_else(PoisonError::into_inner);
-        may_switch_incarnation(now.saturating_duration_since(answered))
+        let timeout_start = *self.timeout_start.lock().unwrap_or_else(PoisonError::into_inner);
+        may_switch_incarnation(now.saturating_duration_since(timeout_start))
     }
 }
 

@@ -1,6 +1,7 @@
-//! Points runners at the model proxy: a process on this host through which their requests to a model provider pass, so that usage
-//! is counted and runners never see a real API key. Each runner gets a route, which is a directory with the proxy's settings for
-//! that runner. This file also tells the proxy when a runner has ended.
+//! Points runners at the model proxy. The proxy is a process on this host that forwards their requests to a model provider. It counts
+//! the usage, and keeps the real API keys from the runners. Each runner gets a route, which is a directory with the proxy's settings for
+//! that runner. A route is metered if its usage is counted, and proxied if its requests pass through the proxy. This file also tells the
+//! proxy when a runner has ended.
 //!
 //! A login is an environment variable with a provider's credentials. A pool is a set of logins for one provider, of which each
 //! session uses one.
@@ -51,16 +52,17 @@ fn has_ended(dir: &Dir, runner: &str) -> bool {
     if runner.starts_with(EXEC) {
         return File::open(dir.of(runner)).map_or(true, |route| route.try_lock_shared().is_ok());
     }
-    let dir = dir.0.join("../runners").join(runner);
-    !dir.exists()
-        || matches!(exit::read(&dir), Ok(Some(_)))
-        || (deadline::has_passed(&dir) && !lives_elsewhere(&dir))
+    let runner_dir = dir.0.join("../runners").join(runner);
+    !runner_dir.exists()
+        || matches!(exit::read(&runner_dir), Ok(Some(_)))
+        || (deadline::has_passed(&runner_dir) && !lives_elsewhere(&runner_dir))
 }
 
 /// Restarts the proxy if all its processes were killed, and switches it to this agent's release.
 pub(super) fn ensure_running(dir: &Dir) -> io::Result<()> {
     let _guard = locked(&STARTING);
-    if watchdog::is_needed(dir, has_ended) { watchdog::ensure(dir, false).map(drop) } else { Ok(()) }
+    let may_move_port = false;
+    if watchdog::is_needed(dir, has_ended) { watchdog::ensure(dir, may_move_port).map(drop) } else { Ok(()) }
 }
 
 /// Removes the routes of ended runners whose usage is not counted, since they need no last report. Returns whether any such route
@@ -90,11 +92,14 @@ const fn provider(kind: Kind) -> Option<Provider> {
 pub(super) struct Client {
     /// The name of its route.
     pub(super) name: String,
+    /// Which coding agent it runs, if any.
     pub(super) kind: Kind,
     /// The session's id, which also decides which login of a pool is used.
     pub(super) session: String,
+    /// The runner's epoch, which identifies one start of it, packed into a number.
     pub(super) epoch: u64,
     pub(super) project: String,
+    /// The Unix account under which it runs, if it is isolated.
     pub(super) account: Option<Account>,
     /// The environment: first the secrets that the cluster stores, then the variables that the user gave with `-e`.
     pub(super) env: Vec<v1::EnvVar>,
@@ -105,6 +110,7 @@ pub(super) struct Client {
 impl Client {
     /// The logins that the user gave with `-e`.
     fn explicit_logins(&self) -> Variables {
+        // Secrets come first in `env`, so a later variable with a secret's name is one that the user gave.
         let is_secret = |at: usize, name: &String| {
             self.secrets.contains(name) && self.env[..at].iter().all(|earlier| earlier.name != *name)
         };
@@ -195,6 +201,7 @@ impl Sessions {
             (None, None) => set_aside(&mut env, client.explicit_logins()),
             _ => Variables::new(),
         };
+        // This replaces each pool in `env` by one of its logins. The accounts meant here are a provider's, not Unix accounts.
         let pool_logins = choose_accounts(&mut env, &client.session);
         let host_keys =
             if own_provider.is_some() { read_host_keys(&data.root().join(KEYS))? } else { Variables::new() };
@@ -202,8 +209,9 @@ impl Sessions {
             Some(route) => route,
             None => {
                 let host = Membership::load(data).map_err(io::Error::other)?.name;
-                let metered = if client.kind == Kind::Command { "" } else { &client.session };
-                let mut route = Route::new(metered, names::epoch(client.epoch), &client.project, &host)?;
+                // The usage of a route without a session is not counted.
+                let session = if client.kind == Kind::Command { "" } else { &client.session };
+                let mut route = Route::new(session, names::epoch(client.epoch), &client.project, &host)?;
                 route.plan(own_provider, &env, &pool_logins, self.has_proxy(&client).then_some(&host_keys));
                 if client.account.is_some() {
                     route.read_certificates(|path| certificates(&Owner::of(client.account.as_ref()), path));
@@ -214,10 +222,13 @@ impl Sessions {
                 route
             }
         };
+        // Wake the task that reports usage, which may have a new route to watch.
         self.meter.wake.notify_one();
         if route.is_proxied() {
             let _guard = locked(&STARTING);
-            route.apply(&client.name, watchdog::ensure(dir, true)?, &mut env, &host_keys)?;
+            let may_move_port = true;
+            let port = watchdog::ensure(dir, may_move_port)?;
+            route.apply(&client.name, port, &mut env, &host_keys)?;
         }
         env.extend(explicit_logins);
         Ok((
@@ -249,7 +260,8 @@ fn read_host_keys(dir: &Path) -> io::Result<Variables> {
         .collect()
 }
 
-/// Called inside the runner, once the user's settings are in place: the environment without the proxy, if those settings bypass it.
+/// Returns the environment without the proxy, if the user's settings for the coding agent choose their own way to the model. It is called
+/// inside the runner, once those settings are in place.
 pub(super) fn bypass(plan: &RunPlan) -> Option<Variables> {
     let own_provider = provider(plan.start.kind)?;
     let mut env = std::env::vars().collect();

@@ -1,8 +1,8 @@
 //! Starts a runner's command, and reads and writes its terminal or pipes. This file is part of the *shim*, the process that owns one
 //! runner's terminal and outlives the agent.
 //!
-//! An [`Order`] is the agent's request to start the command. The *fence* keeps the command's processes together: a cgroup (its *leaf*),
-//! or a PID namespace whose pid 1 is our own *init* process.
+//! An [`Order`] is the agent's request to start the command. The *fence* keeps the command's processes together, so that all can be
+//! killed. It is either a cgroup, called the *leaf*, or a PID namespace whose pid 1 is our own *init* process. With neither it is *weak*.
 
 use std::collections::VecDeque;
 use std::ffi::CString;
@@ -25,7 +25,7 @@ use super::fence::{Fence, Kind};
 use super::fork::child::{Child, Namespaces};
 use super::wire::{Order, Stream};
 
-/// The most input that is queued for a program that does not read. Above it the shim stops reading from the client that types.
+/// The most input that is queued for a program that does not read. Above it the shim stops reading input from the attached client.
 pub(super) const INPUT_MAX: usize = 64 * 1024;
 
 /// How much one read from a terminal returns when more is waiting. Output of at least this size is a *burst*.
@@ -41,9 +41,12 @@ pub(super) struct Program {
     pub(super) child_pid: Pid,
     /// The command's pid in the host's namespace.
     pub(super) command: i32,
+    /// The kind of fence that the command got.
     pub(super) kind: Kind,
     ends: Ends,
+    /// Input that the program has not taken yet.
     input: VecDeque<u8>,
+    /// Whether stdin takes no more input, and is closed once `input` is empty.
     close_input: bool,
     /// The pipe on which the init reports the command's exit.
     pub(super) init_report: Option<OwnedFd>,
@@ -103,16 +106,17 @@ impl Program {
         ready: impl FnOnce(Pid, Kind) -> io::Result<()>,
     ) -> Result<Self, StartFailure> {
         let (ends, child_ends) = open_ends(order.tty, size)?;
+        // The child waits for a byte on the gate before it execs. It writes to `reporter` if it cannot start.
         let (gate, gate_writer) = pipe()?;
         let (report, reporter) = pipe()?;
         let (init_report, init_reporter) = pipe()?;
         let (namespaces, kind) = choose_fence(order, fence);
-        let joins = open_v1_cgroups(order)?;
+        let v1_cgroups = open_v1_cgroups(order)?;
         let child = Child {
             programs: program_candidates(order)?,
-            argv: strings(order.command.iter().map(String::as_bytes))?,
+            argv: c_strings(order.command.iter().map(String::as_bytes))?,
             env: environment(order)?,
-            workdir: string(order.workdir.as_bytes())?,
+            workdir: c_string(order.workdir.as_bytes())?,
             stdio: child_ends.fds(),
             tty: order.tty,
             gate: gate.as_fd(),
@@ -120,9 +124,9 @@ impl Program {
             init_report: (namespaces != Namespaces::Shared).then(|| init_reporter.as_fd()),
             namespaces,
             cgroup: fence.leaf.as_ref().map(|leaf| leaf.dir()),
-            join: joins.iter().map(AsFd::as_fd).collect(),
+            join: v1_cgroups.iter().map(AsFd::as_fd).collect(),
             oom_score_adj: oom_score_adj.clone(),
-            maps: maps(),
+            maps: id_maps(),
             uid: order.uid,
         };
         let (child_pid, kind) = spawn(child, kind).map_err(|error| StartFailure {
@@ -147,7 +151,7 @@ impl Program {
         Ok(program)
     }
 
-    /// Whether it has a terminal.
+    /// Whether the program has a terminal.
     pub(super) const fn is_tty(&self) -> bool {
         matches!(self.ends, Ends::Tty { .. })
     }
@@ -167,7 +171,7 @@ impl Program {
     pub(super) fn read(&mut self, stream: Stream, buffer: &mut [u8]) -> usize {
         let mut filled = 0;
         while filled < buffer.len() {
-            let Some(fd) = self.outputs().find(|(of, _)| *of == stream).map(|(_, fd)| fd) else { break };
+            let Some(fd) = self.outputs().find(|(kind, _)| *kind == stream).map(|(_, fd)| fd) else { break };
             match rustix::io::read(fd, &mut buffer[filled..]) {
                 Ok(0) | Err(Errno::IO) => {
                     self.close_output(stream);
@@ -375,6 +379,7 @@ fn spawn(mut child: Child<'_>, kind: Kind) -> io::Result<(Pid, Kind)> {
     }
 }
 
+/// Opens the `cgroup.procs` file of each v1 cgroup that the command must join.
 fn open_v1_cgroups(order: &Order) -> io::Result<Vec<OwnedFd>> {
     let dirs = order.fence.iter().flat_map(|fence| &fence.join);
     let open =
@@ -382,7 +387,8 @@ fn open_v1_cgroups(order: &Order) -> io::Result<Vec<OwnedFd>> {
     dirs.map(|dir| open(dir).map(OwnedFd::from)).collect()
 }
 
-fn maps() -> (Vec<u8>, Vec<u8>) {
+/// The lines for `uid_map` and `gid_map` of a user namespace, which map this process's ids to themselves.
+fn id_maps() -> (Vec<u8>, Vec<u8>) {
     let (uid, gid) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
     (format!("{uid} {uid} 1").into_bytes(), format!("{gid} {gid} 1").into_bytes())
 }
@@ -415,22 +421,23 @@ fn child_of(init: Pid) -> i32 {
     super::fence::descendants::descendants(init.as_raw_pid()).first().copied().unwrap_or(init.as_raw_pid())
 }
 
+/// The paths to try to execute, in order.
 fn program_candidates(order: &Order) -> Result<Vec<CString>, StartFailure> {
     if order.command.first().is_none_or(String::is_empty) {
         return Err(StartFailure::new("program_missing", "the command is empty".into()));
     }
-    Ok(strings(diagnosis::candidates(order).iter().map(|path| path.as_os_str().as_bytes()))?)
+    Ok(c_strings(diagnosis::candidates(order).iter().map(|path| path.as_os_str().as_bytes()))?)
 }
 
 fn environment(order: &Order) -> io::Result<Vec<CString>> {
-    order.env.iter().map(|var| string(format!("{}={}", var.name, var.value).as_bytes())).collect()
+    order.env.iter().map(|var| c_string(format!("{}={}", var.name, var.value).as_bytes())).collect()
 }
 
-fn strings<'a>(all: impl Iterator<Item = &'a [u8]>) -> io::Result<Vec<CString>> {
-    all.map(string).collect()
+fn c_strings<'a>(all: impl Iterator<Item = &'a [u8]>) -> io::Result<Vec<CString>> {
+    all.map(c_string).collect()
 }
 
-fn string(bytes: &[u8]) -> io::Result<CString> {
+fn c_string(bytes: &[u8]) -> io::Result<CString> {
     CString::new(bytes)
         .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "an argument holds a NUL byte"))
 }

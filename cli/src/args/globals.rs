@@ -80,11 +80,12 @@ impl Globals {
         Self { context: Some(name.to_owned()), cluster: Vec::new(), ..self.clone() }
     }
 
-    /// Merges the flags of `stratavore [FLAGS] PROJECT [FLAGS]`. `self` holds those before the project name; `later` and `typed`
-    /// hold those after it. A typed value overrides one from the environment, and the later of two typed values wins.
+    /// Merges the flags of `stratavore [FLAGS] PROJECT [FLAGS]`. `self` holds those before the project name, and `later` those after it.
+    /// `later_matches` tells which values of `later` were typed. A typed value overrides one from the environment, and the later of two
+    /// typed values wins.
     #[must_use]
-    pub(crate) fn merged(self, later: Self, typed: &ArgMatches) -> Self {
-        let typed_later = |id: &str| typed.value_source(id) == Some(ValueSource::CommandLine);
+    pub(crate) fn merged(self, later: Self, later_matches: &ArgMatches) -> Self {
+        let typed_later = |id: &str| later_matches.value_source(id) == Some(ValueSource::CommandLine);
         Self {
             cluster: if typed_later("cluster") { later.cluster } else { self.cluster },
             context: if typed_later("context") { later.context } else { self.context },

@@ -1,7 +1,7 @@
 //! Opens a TLS connection to whichever node of the cluster answers first.
 //!
-//! The endpoints (node addresses) are tried in order. The next attempt starts as soon as the previous one has failed or has been
-//! pending for [`STAGGER`], so one dead node costs almost no time.
+//! The endpoints (node addresses) are tried in order. The next attempt starts as soon as no earlier one is still pending, or else
+//! after [`STAGGER`], so one dead node costs almost no time.
 
 use std::fmt;
 use std::io;
@@ -88,23 +88,25 @@ impl Dialer {
     /// Fails when every endpoint failed.
     pub(crate) async fn dial(&self, first: usize) -> Result<Connection, DialError> {
         let count = self.endpoints.len();
-        let mut waiting = (0..count).map(|at| &self.endpoints[(first + at) % count]);
+        let mut untried = (0..count).map(|at| &self.endpoints[(first + at) % count]);
         let mut running = FuturesUnordered::new();
         let mut failed = Vec::new();
         loop {
             if running.is_empty() {
-                match waiting.next() {
+                match untried.next() {
                     Some(endpoint) => running.push(self.connect(endpoint)),
                     None => return Err(DialError { attempts: failed }),
                 }
             }
-            let more = waiting.len() > 0;
+            let has_untried = untried.len() > 0;
             tokio::select! {
                 Some((endpoint, result)) = running.next() => match result {
                     Ok(stream) => return Ok(stream),
                     Err(error) => failed.push((endpoint, error)),
                 },
-                () = sleep(STAGGER), if more => running.extend(waiting.next().map(|endpoint| self.connect(endpoint))),
+                () = sleep(STAGGER), if has_untried => {
+                    running.extend(untried.next().map(|endpoint| self.connect(endpoint)));
+                }
             }
         }
     }

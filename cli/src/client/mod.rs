@@ -71,6 +71,7 @@ enum CallError {
     /// The node refused the request because the time in its request id (a UUIDv7) is too far from the cluster's. No earlier
     /// attempt can have taken effect.
     ClockSkew {
+        /// The cluster's time, in Unix milliseconds.
         cluster_ms: u64,
         refusal: Failure,
     },
@@ -87,14 +88,19 @@ impl From<CallError> for Failure {
 /// A connection to the cluster, through any of its nodes.
 #[derive(Debug)]
 pub(crate) struct Client {
+    /// Where calls go: directly to the nodes, or through this host's agent.
     route: Route,
+    /// The current connection, if there is one.
     channel: RefCell<Option<Channel>>,
     /// Why the node rejected the current connection, if it did. With TLS 1.3 the client learns this only after the handshake.
     close_reason: RefCell<CloseReason>,
     /// The index of the endpoint (node address) that the next connection attempt tries first.
     first_endpoint: Cell<usize>,
+    /// The user's `--timeout`.
     timeout: Option<Duration>,
+    /// Whether each attempt is logged on stderr.
     debug: bool,
+    /// The next step that the error suggests when no node replies.
     unreachable_advice: &'static str,
     /// The CA certificate that the most recently connected node presented.
     current_ca: RefCell<Option<CertificateDer<'static>>>,
@@ -186,8 +192,8 @@ impl Client {
         self.call_with_retries(retry, async |channel| call(channel, request_id.clone()).await).await
     }
 
-    /// Opens a response stream. Set `resumed` when reopening a lost stream, which is retried for longer. The caller handles
-    /// errors that occur after the stream is open.
+    /// Opens a response stream. Set `resumed` when reopening a lost stream; the attempts then go on for longer. The caller
+    /// handles errors that occur after the stream is open.
     ///
     /// # Errors
     /// Fails in the same cases as [`Self::read`].
@@ -254,9 +260,9 @@ impl Client {
         call: impl AsyncFn(Channel) -> Reply<T>,
     ) -> std::result::Result<T, CallError> {
         retry = retry.with_unreachable_advice(self.unreachable_advice);
-        let begin = Instant::now();
+        let began = Instant::now();
         loop {
-            let left = retry.timeout().saturating_sub(begin.elapsed());
+            let left = retry.timeout().saturating_sub(began.elapsed());
             let attempt =
                 match tokio::time::timeout(self.attempt_timeout(left), self.attempt_once(&call)).await {
                     Ok(Ok(answer)) => return Ok(answer),
@@ -270,7 +276,7 @@ impl Client {
                     }
                 };
             self.debug(&format!("{attempt:?}"));
-            match retry.after(attempt, begin.elapsed()) {
+            match retry.after(attempt, began.elapsed()) {
                 Decision::Fail(failure) => return Err(CallError::Failed(failure)),
                 Decision::RetryWithNewId { cluster_ms, refusal } => {
                     return Err(CallError::ClockSkew { cluster_ms, refusal });
@@ -280,10 +286,12 @@ impl Client {
         }
     }
 
+    /// The time limit of one attempt, when `left` remains for the whole call.
     fn attempt_timeout(&self, left: Duration) -> Duration {
         if self.route.has_other_endpoints() { left.min(ATTEMPT_TIMEOUT) } else { left }
     }
 
+    /// Returns the current connection, and connects first if there is none.
     async fn channel(&self) -> std::result::Result<Channel, AttemptError> {
         if let Some(channel) = self.channel.borrow().as_ref() {
             return Ok(channel.clone());
@@ -297,9 +305,9 @@ impl Client {
                 return Box::pin(self.start_http2(stream)).await;
             }
         };
-        let begin = Instant::now();
+        let began = Instant::now();
         let stream = dialer.dial(self.first_endpoint.get()).await.map_err(classify_dial_error)?;
-        self.debug(&format!("connected in {:?}", begin.elapsed()));
+        self.debug(&format!("connected in {:?}", began.elapsed()));
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         self.current_ca.replace(tls::present_ca(chain).map(|ca| ca.clone().into_owned()));
         let close_reason = CloseReason::default();

@@ -138,6 +138,7 @@ pub(crate) async fn run(app: &App, args: ClusterArgs) -> Result<ExitCode> {
         ClusterCommand::Snapshot { file } => snapshot::save(app, &file).await?,
         ClusterCommand::Export { at } => return export::run(app, at).await,
         ClusterCommand::Finalize { version, request } => finalize(app, version, request.request_id).await?,
+        // With `--end` there is no length, and a length of zero ends the maintenance.
         ClusterCommand::Maintenance { length, end: _, request } => {
             set_maintenance(app, length.unwrap_or_default(), request.request_id).await?
         }
@@ -178,6 +179,7 @@ fn print_removed(app: &App, RemoveNodeResponse { node, changes_ca }: RemoveNodeR
     OK
 }
 
+/// Hands leadership to `node`. Without one, the request names node 0, which leaves the choice to the cluster.
 async fn transfer_leader(app: &App, node: Option<u64>) -> Result<Changed> {
     let operation =
         node.map_or_else(|| "hand leadership over".to_owned(), |node| format!("let node {node} lead"));

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use stratavore_proto::v1::TunnelExec;
-use stratavore_proto::v1::attach_request::Message as Typed;
+use stratavore_proto::v1::attach_request::Message as ToHost;
 use stratavore_proto::v1::tunnel_open::Purpose;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -31,22 +31,26 @@ pub(crate) struct ExecArgs {
 }
 
 pub(crate) async fn run(app: &App, args: ExecArgs) -> Result<ExitCode> {
+    // A session that exists only as stored files, as after an import, is registered (adopted) first.
     let session = session::get_or_adopt(app, &args.session).await?;
+    // `None` unless both stdin and stdout are a terminal.
     let size = (std::io::stdin().is_terminal() && std::io::stdout().is_terminal())
         .then(|| raw::window_size().unwrap_or_default());
     let (sender, mut receiver) =
         tunnel::open(app, &session, Purpose::Exec(TunnelExec { command: args.command, size })).await?;
+    // This terminal stays in raw mode until the guard is dropped.
     let _terminal = size.map(|_| LentTerminal::lend()).transpose()?;
     let (mut input, mut resized) = (Input::open()?, signal(SignalKind::window_change())?);
     let send_input = async {
         loop {
             let message = tokio::select! {
-                _ = resized.recv() => Typed::Resize(raw::window_size().unwrap_or_default()),
+                _ = resized.recv() => ToHost::Resize(raw::window_size().unwrap_or_default()),
                 chunk = input.next() => match chunk {
-                    Ok(chunk) if !chunk.is_empty() => Typed::Input(chunk.into()),
+                    Ok(chunk) if !chunk.is_empty() => ToHost::Input(chunk.into()),
                     _ => {
+                        // Stdin has ended or failed. Stop reading it, but go on sending resizes.
                         input = Input::Absent;
-                        Typed::CloseInput(true)
+                        ToHost::CloseInput(true)
                     }
                 },
             };

@@ -45,8 +45,9 @@ pub(super) async fn run(app: &App, typed: &LaunchArgs, path: &Path) -> Result<Ex
             .cause(why)
             .next("correct it; nothing was launched")
     };
+    // The typed command line up to `--`, with `~` expanded in paths.
     let line: Vec<_> = tilde::arguments().into_iter().take_while(|word| word != "--").collect();
-    let mut all = Vec::new();
+    let mut launches = Vec::new();
     for (number, entry) in (1_u128..).zip(entries(path).map_err(invalid)?) {
         let invalid = |why| invalid(format!("entry {number}: {why}"));
         let (mut args, task) = arguments(typed, &line, entry).map_err(invalid)?;
@@ -54,6 +55,7 @@ pub(super) async fn run(app: &App, typed: &LaunchArgs, path: &Path) -> Result<Ex
         if args.project.is_empty() {
             return Err(invalid("neither it nor the command line names a project".into()));
         }
+        // The spec is built here only to check the arguments.
         launch::spec(&args, Default::default())?;
         let project = read::project_for_launch(app, &args.project).await?;
         if project.is_none() && args.session.from.is_none() {
@@ -62,14 +64,15 @@ pub(super) async fn run(app: &App, typed: &LaunchArgs, path: &Path) -> Result<Ex
         if let Some(task) = task {
             add_task(&mut args, project.unwrap_or_default().command, task).map_err(invalid)?;
         }
-        all.push((number, args));
+        launches.push((number, args));
     }
     if typed.dry_run {
-        return dry_run::run(app, &all.into_iter().map(|(_, args)| args).collect::<Vec<_>>()).await;
+        return dry_run::run(app, &launches.into_iter().map(|(_, args)| args).collect::<Vec<_>>()).await;
     }
     let (id, mut launched) = (typed.request_id.unwrap_or_else(Uuid::now_v7), Vec::new());
-    for (number, args) in all {
+    for (number, args) in launches {
         let args = LaunchArgs {
+            // Each entry's request id is derived from `id`, so that repeating the command launches no entry twice.
             request_id: Some(Uuid::from_u128(id.as_u128() ^ (number << 48))),
             detach: true,
             ..args
@@ -79,7 +82,8 @@ pub(super) async fn run(app: &App, typed: &LaunchArgs, path: &Path) -> Result<Ex
         });
         launched.extend(answer?.runners);
     }
-    view::runner::print(app.output(), &launched, false)?;
+    let verbose = false;
+    view::runner::print(app.output(), &launched, verbose)?;
     OK
 }
 
@@ -88,9 +92,9 @@ fn entries(path: &Path) -> std::result::Result<Vec<Entry>, String> {
     let text = file::read(path).map_err(|error| error.to_string())?.ok_or("it is larger than 1 MiB")?;
     // Keep values such as `yes` (a program) and `007` (a name) as strings.
     let options = serde_saphyr::options! { with_snippet: false, strict_booleans: true, leading_zero_numbers_as_strings: true, underscored_numbers_as_strings: true };
-    let read = serde_saphyr::from_str_with_options(&text, options)
+    let document = serde_saphyr::from_str_with_options(&text, options)
         .map_err(|error| error.render_with_formatter(&serde_saphyr::UserMessageFormatter))?;
-    let entries: Vec<Option<Entry>> = serde_json::from_value(read)
+    let entries: Vec<Option<Entry>> = serde_json::from_value(document)
         .map_err(|_| "a list is expected, with entries like `- task: fix the tests`")?;
     let entries: Vec<_> = entries.into_iter().flatten().collect();
     match entries.len() {
@@ -136,6 +140,7 @@ fn arguments(
             }
         }
     }
+    // The typed line still has `--file`, which must not conflict with the options that the entry adds.
     let grammar = EntryCommandLine::command()
         .mut_arg("file", |file| file.conflicts_with(clap::builder::Resettable::Reset));
     let parsed = grammar
@@ -179,13 +184,14 @@ fn add_task(
     if command.is_empty() {
         return Err("a task needs an agent or a command, and the project has none".into());
     }
-    let words: &[&str] = match recognise(command) {
+    // The spellings of the argument that makes the program do one task and exit.
+    let spellings: &[&str] = match recognise(command) {
         Kind::Claude => &["-p", "--print"],
         Kind::Codex => &["exec", "e"],
         _ => &[],
     };
-    if let Some(word) = words.first() {
-        if !command.iter().any(|given| words.contains(&given.as_str())) {
+    if let Some(word) = spellings.first() {
+        if !command.iter().any(|given| spellings.contains(&given.as_str())) {
             command.push((*word).into());
         }
         // A task may begin with a hyphen.

@@ -55,13 +55,15 @@ pub(crate) struct NewArgs {
 pub(crate) async fn run(app: &App, args: NewArgs) -> Result<ExitCode> {
     let project = create(app, &args).await?;
     let (name, exists_locally) = (project.name.clone(), Path::new(&project.path).is_dir());
-    view::project::print(app.output(), &[project], false)?;
+    let verbose = false;
+    view::project::print(app.output(), &[project], verbose)?;
     if app.output() == Output::Table {
         if !exists_locally {
             view::print_message(&format!(
                 "this machine has no such directory; if the hosts lack it too: stratavore projects set {name} --path DIR"
             ));
         }
+        // This is `stratavore NAME`, or `stratavore launch NAME` if the name is also that of a command.
         let next = usage::start_command_for(&name);
         if next.contains(" launch ") {
             view::print_message(&format!(
@@ -117,7 +119,7 @@ pub(crate) async fn ensure(
     let agent = agent.filter(|kind| matches!(kind, Kind::Claude | Kind::Codex));
     match create(app, &NewArgs { name: name.into(), path, max_runners, agent, ..NewArgs::default() }).await {
         Err(failure) if failure.reason() == "project_exists" => Ok(()),
-        made => made.map(|_| view::print_message(&format!("made project {name}"))),
+        created => created.map(|_| view::print_message(&format!("made project {name}"))),
     }
 }
 

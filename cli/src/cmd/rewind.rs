@@ -1,5 +1,5 @@
-//! The `rewind` command, which resets a session's files to their state at the end of an earlier turn (one message and the agent's
-//! work on it). The conversation is not changed.
+//! The `rewind` command, which resets a session's files to their state at the end of an earlier turn. A turn is one message and
+//! the coding agent's work on it. The conversation is not changed.
 
 use std::process::ExitCode;
 
@@ -23,9 +23,14 @@ pub(crate) struct RewindArgs {
 }
 
 pub(crate) async fn run(app: &App, args: RewindArgs) -> Result<ExitCode> {
+    // A session that exists only as stored files, as after an import, is registered (adopted) first.
     let session = session::get_or_adopt(app, &args.session).await?;
-    let turn =
-        content::read_fresh(app, &session, false).await?.checkpoint_of_turn(&session, Some(args.to))?.turn;
+    // A checkpoint is a saved state of the session's files. `read_fresh` first asks the host to make one of the current files.
+    let with_transcript_files = false;
+    let turn = content::read_fresh(app, &session, with_transcript_files)
+        .await?
+        .checkpoint_of_turn(&session, Some(args.to))?
+        .turn;
     tunnel::run_on_host(app, &session, Purpose::Rewind(turn)).await?;
     view::session::print(app.output(), &[session::get(app, &session.id).await?])?;
     view::print_message(&format!(

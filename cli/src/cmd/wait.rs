@@ -53,10 +53,12 @@ pub(crate) async fn run(app: &App, args: WaitArgs) -> Result<ExitCode> {
     if wait_outcome(&runner, wanted) != WaitOutcome::Reached {
         return Err(unreachable_state_failure(&runner, wanted));
     }
-    view::runner::print(app.output(), std::slice::from_ref(&runner), false)?;
+    let verbose = false;
+    view::runner::print(app.output(), std::slice::from_ref(&runner), verbose)?;
     if args.propagate_exit { Ok(propagated_exit_code(&runner)) } else { OK }
 }
 
+/// Keeps `runner` up to date until it reaches the state `wanted` or ends. With `None`, only its end is waited for.
 async fn watch_until(app: &App, runner: &mut Runner, wanted: Option<State>) -> Result<()> {
     let filter = RunnerFilter { runners: vec![runner.id.clone()], include_ended: true, ..Default::default() };
     let mut changes = Changes::new(app, filter);

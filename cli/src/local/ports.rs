@@ -1,6 +1,6 @@
 //! Chooses the ports for the nodes of the local cluster that `up` starts. Ports that the user requested are used as they are. The
 //! others come from blocks: block 0 is the defaults, and each further block is [`STEP`] higher. A node gets the first block whose
-//! ports are free.
+//! ports are free. The metrics port is chosen separately, and moves in steps of one.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 
@@ -28,7 +28,7 @@ const STEP: u16 = 10;
 /// The number of blocks that are tried before giving up.
 const BLOCKS_MAX: u16 = 100;
 
-/// Kinds of port that can be taken.
+/// How a port is bound.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Tcp,
@@ -52,33 +52,33 @@ pub(crate) fn is_free(listen: IpAddr, kind: Kind, port: u16) -> bool {
 /// Fails with exit code 5 when a requested port is taken, and with exit code 2 when a port is requested twice.
 pub(crate) fn choose(wanted: PortArgs, nodes: u32, free: impl Fn(Kind, u16) -> bool) -> Result<Vec<Ports>> {
     let mut chosen: Vec<Ports> = Vec::new();
-    let (mut block, mut metrics_block) = (0, 0);
+    let (mut next_block, mut next_metrics_offset) = (0, 0);
     for node in 0..u16::try_from(nodes).unwrap_or(u16::MAX) {
         let wanted = shifted(wanted, node);
         refuse_taken(wanted, &free)?;
         let unclaimed = |kind, port| free(kind, port) && !chosen.iter().any(|ports| ports.uses(kind, port));
-        let found = (block..BLOCKS_MAX).find_map(|at| {
-            let candidate = candidate(wanted, at);
-            let fits = [
+        let found = (next_block..BLOCKS_MAX).find_map(|block| {
+            let candidate = candidate(wanted, block);
+            let needed = [
                 (Kind::Tcp, candidate.grpc),
                 (Kind::Udp, candidate.quic),
                 (Kind::Tcp, candidate.raft),
                 (Kind::Tcp, candidate.join),
             ];
-            fits.into_iter().all(|(kind, port)| unclaimed(kind, port)).then_some((at, candidate))
+            needed.into_iter().all(|(kind, port)| unclaimed(kind, port)).then_some((block, candidate))
         });
-        let metrics = (metrics_block..BLOCKS_MAX).find_map(|at| {
-            let port = wanted.metrics_port.unwrap_or(DEFAULT.metrics + at);
-            unclaimed(Kind::Metrics, port).then_some((at, port))
+        let metrics = (next_metrics_offset..BLOCKS_MAX).find_map(|offset| {
+            let port = wanted.metrics_port.unwrap_or(DEFAULT.metrics + offset);
+            unclaimed(Kind::Metrics, port).then_some((offset, port))
         });
-        let (Some((at, mut ports)), Some((metrics_at, metrics))) = (found, metrics) else {
+        let (Some((block, mut ports)), Some((metrics_offset, metrics))) = (found, metrics) else {
             return Err(Failure::new(Exit::Conflict, "there are no free ports for the local cluster")
                 .cause(format!("the defaults from {} and {} on are taken", DEFAULT.grpc, DEFAULT.metrics))
                 .next("give --grpc-port, --quic-port, --raft-port, --join-port and --metrics-port"));
         };
         ports.metrics = metrics;
         refuse_duplicates(ports)?;
-        (block, metrics_block) = (at + 1, metrics_at + 1);
+        (next_block, next_metrics_offset) = (block + 1, metrics_offset + 1);
         chosen.push(ports);
     }
     Ok(chosen)
@@ -113,13 +113,14 @@ fn shifted(wanted: PortArgs, node: u16) -> PortArgs {
     }
 }
 
+/// The ports of a block, with the requested ports in place of the block's own. The caller sets the metrics port.
 fn candidate(wanted: PortArgs, block: u16) -> Ports {
-    let at = |wanted: Option<u16>, default: u16| wanted.unwrap_or(default + block * STEP);
+    let port = |wanted: Option<u16>, default: u16| wanted.unwrap_or(default + block * STEP);
     Ports {
-        grpc: at(wanted.grpc_port, DEFAULT.grpc),
-        quic: at(wanted.quic_port, DEFAULT.quic),
-        raft: at(wanted.raft_port, DEFAULT.raft),
-        join: at(wanted.join_port, DEFAULT.join),
+        grpc: port(wanted.grpc_port, DEFAULT.grpc),
+        quic: port(wanted.quic_port, DEFAULT.quic),
+        raft: port(wanted.raft_port, DEFAULT.raft),
+        join: port(wanted.join_port, DEFAULT.join),
         metrics: DEFAULT.metrics,
     }
 }
@@ -164,6 +165,7 @@ fn refuse_duplicates(ports: Ports) -> Result<()> {
 mod tests {
     use super::*;
 
+    /// A `free` function for which only `ports` are taken.
     fn taken(ports: &'static [u16]) -> impl Fn(Kind, u16) -> bool {
         move |_, port| !ports.contains(&port)
     }

@@ -20,6 +20,7 @@ const VERSION: u32 = 1;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
     pub(crate) version: u32,
+    /// The address on which the nodes listen.
     pub(crate) listen: IpAddr,
     pub(crate) supervisor: Option<Process>,
     pub(crate) nodes: Vec<Member>,
@@ -31,6 +32,7 @@ pub(crate) struct Record {
 pub(crate) struct Member {
     pub(crate) name: String,
     pub(crate) data_dir: PathBuf,
+    /// The path of the member's log file.
     pub(crate) log: PathBuf,
     /// The member's most recent process. It is `None` before the first start and after `down`.
     pub(crate) process: Option<Process>,
@@ -60,7 +62,7 @@ impl Member {
         self.data_dir.join("removed")
     }
 
-    /// A removed member is neither started nor waited for.
+    /// Whether the cluster has removed the member. A removed member is neither started nor waited for.
     pub(crate) fn is_removed(&self) -> bool {
         self.removed_mark().exists()
     }
@@ -72,9 +74,9 @@ impl Member {
 }
 
 impl Record {
-    /// Creates the record of a new cluster, in which nothing runs yet.
+    /// Creates the record of a new cluster, in which nothing runs yet. `nodes` has each node's ports, and `agents` is a count.
     pub(crate) fn new(layout: &Layout, listen: IpAddr, nodes: &[Ports], agents: u32) -> Self {
-        let number = |kind: &str, at: usize| format!("{kind}-{}", at + 1);
+        let name = |kind: &str, index: usize| format!("{kind}-{}", index + 1);
         Self {
             version: VERSION,
             listen,
@@ -82,9 +84,9 @@ impl Record {
             nodes: nodes
                 .iter()
                 .enumerate()
-                .map(|(at, ports)| Member::new(layout, &number("node", at), Some(*ports)))
+                .map(|(index, ports)| Member::new(layout, &name("node", index), Some(*ports)))
                 .collect(),
-            agents: (0..agents as usize).map(|at| Member::new(layout, &number("agent", at), None)).collect(),
+            agents: (0..agents as usize).map(|at| Member::new(layout, &name("agent", at), None)).collect(),
         }
     }
 

@@ -1,6 +1,6 @@
 //! The steps of `down`, which stops the local cluster. It first stops the supervisor, which would restart the other processes,
 //! then the agents with their runners, and then the nodes. It also works when all nodes are dead. The [`Record`] is the file that
-//! lists these processes.
+//! lists these processes. The [`Layout`] gives the paths within the local cluster's state directory.
 
 use std::os::unix::fs::FileTypeExt;
 use std::process::Stdio;
@@ -63,6 +63,7 @@ pub(crate) async fn stop_all(
     }
     let agents = record.agents.iter().map(|agent| stop_agent(globals, layout, agent));
     failures.extend(join_all(agents).await.into_iter().filter_map(Result::err));
+    // If the cluster cannot be told of the stop now, a marker file makes the next `up` call `report_earlier_stop`.
     let is_reported = record.nodes.iter().any(|node| node.alive().is_some())
         && kill_runners_awaiting_restart(globals).await;
     if !is_reported {
@@ -70,6 +71,7 @@ pub(crate) async fn stop_all(
         failures.extend(written.map_err(|error| cannot_stop("what waits for its next start", &error)).err());
     }
     failures.extend(join_all(record.nodes.iter().map(stop_node)).await.into_iter().filter_map(Result::err));
+    // The servers are the local cluster's own Postgres and RabbitMQ, if it has them.
     failures.extend(servers::stop(layout).await.err());
     record.supervisor = None;
     for member in record.nodes.iter_mut().chain(&mut record.agents) {
@@ -118,12 +120,14 @@ pub(crate) async fn report_earlier_stop(app: &App, layout: &Layout, record: &Rec
     wake_supervisor(layout)
 }
 
+/// Whether the runner has a time before which it may not start again.
 fn awaits_restart(runner: &Runner) -> bool {
     runner.not_before_unix_ms != 0
 }
 
 async fn kill_matching(app: &App, matches: impl Fn(&Runner) -> bool) -> Result<()> {
-    let (live, _) = read::runners(app, &RunnerFilter::default(), false).await?;
+    let allow_stale = false;
+    let (live, _) = read::runners(app, &RunnerFilter::default(), allow_stale).await?;
     let runners: Vec<String> = live.into_iter().filter(matches).map(|runner| runner.id).collect();
     if runners.is_empty() {
         return Ok(());
@@ -178,10 +182,10 @@ async fn stop_runners(globals: &Globals, agent: &Member) -> Result<()> {
         return Ok(());
     }
     let stderr_text = String::from_utf8_lossy(&output.stderr);
-    let line =
+    let text_after =
         |label: &str| stderr_text.lines().rev().find_map(|line| line.strip_prefix(label)).map(str::trim);
-    let why = line("cause:")
-        .or_else(|| line("error:"))
+    let why = text_after("cause:")
+        .or_else(|| text_after("error:"))
         .or_else(|| stderr_text.lines().last())
         .unwrap_or("it said nothing");
     Err(Failure::new(Exit::Timeout, format!("cannot stop every runner of {}", agent.name))
@@ -220,8 +224,8 @@ pub(crate) fn purge(globals: &Globals, layout: &Layout) -> Result<()> {
     .map_err(|error| failed(format!("the context {LOCAL}"), chain(&error)))
 }
 
-/// Removes the agents' sockets and lock files, which are outside the state directory. Each agent has written their directory into
-/// its `sockets` file. Other files in that directory are kept.
+/// Removes the agents' sockets and lock files, which are outside the state directory. Each agent's `sockets` file holds the path of
+/// the directory that contains them. Other files in that directory are kept.
 fn remove_sockets(layout: &Layout) {
     for member in std::fs::read_dir(layout.root()).into_iter().flatten().flatten() {
         let Ok(dir) = std::fs::read_to_string(member.path().join("sockets")) else { continue };

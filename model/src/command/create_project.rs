@@ -20,14 +20,15 @@ pub struct CreateProject {
     pub path: String,
     /// The default command. If it is empty, the host's `$SHELL` runs.
     pub command: Vec<String>,
-    /// 0 = [`crate::project::MAX_RUNNERS_DEFAULT`].
+    /// How many runners may be live at once. 0 means [`crate::project::MAX_RUNNERS_DEFAULT`].
     pub max_runners: u32,
-    /// The adapter, which is the code that drives the agent program of its sessions. If empty, it is inferred from the command.
+    /// The kind of coding agent that the project's sessions run, such as `claude`. If empty, it is inferred from the command.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub agent: String,
-    /// The memory quota, or 0 for none. Before cluster version 6 the API refuses this field and the next.
+    /// The memory quota, or 0 for none. Before cluster version 6 the API refuses this field and `time_zone`.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub max_memory_bytes: u64,
+    /// The time zone of the project's budgets and schedules.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub time_zone: String,
 }
@@ -95,6 +96,7 @@ impl CommandHandler for CreateProject {
     }
 }
 
+/// Checks that a project's limit on live runners is in the allowed range.
 pub(super) fn check_quota(max_runners: u32) -> Result<(), Rejected> {
     if (1..=MAX_RUNNERS_LIMIT).contains(&max_runners) {
         return Ok(());

@@ -15,10 +15,13 @@ use crate::tx::Tx;
 /// Launches and advances the schedule in one step, so each occurrence fires once, however many leaders propose it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FireSchedule {
+    /// The schedule's id.
     pub id: String,
+    /// The time of the occurrence that fires.
     pub due_at: Millis,
-    /// None = this was the last occurrence.
+    /// The time of the next occurrence, or `None` if this was the last.
     pub next_at: Option<Millis>,
+    /// The ids for the new runners.
     pub runners: Vec<RunnerId>,
     /// The project's `.stratavore.yaml` as the leader has just read it. With `None`, the copy stored in the schedule is used.
     pub file: Option<Box<ProjectFile>>,
@@ -42,6 +45,7 @@ impl CommandHandler for FireSchedule {
         };
         let mut schedule = ScheduleRecord {
             next_at: self.next_at,
+            // This launches the runners. `skipped` is the reason why nothing was launched, or empty on success.
             skipped: self.launch(tx, &schedule).err().unwrap_or_default().into(),
             ..schedule
         };
@@ -65,8 +69,8 @@ impl CommandHandler for FireSchedule {
 }
 
 impl FireSchedule {
-    /// Launches the runners. A refusal is returned as its code and not its message, because it is stored, and messages may differ between
-    /// the nodes' versions (rule P22 in docs/protocol.md).
+    /// Launches the runners. A refusal is returned as its code and not its message. The result is stored, and messages may differ
+    /// between the nodes' versions (rule P22 in docs/protocol.md).
     fn launch(&self, tx: &mut Tx<'_>, schedule: &ScheduleRecord) -> Result<Success, &'static str> {
         if schedule.runners.iter().filter_map(|id| tx.state().runner(*id)).any(RunnerRecord::is_live) {
             return Err("still_running");

@@ -10,11 +10,12 @@ use crate::reply::{Code, Rejected, Reply};
 use crate::row::Row;
 use crate::tx::Tx;
 
-/// Registers another key for the entry's actor. The two newest stay valid; older ones are revoked.
+/// Registers another key for the sender of this command. The keys `present` and `new` stay valid; the sender's others are revoked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegisterKey {
     /// The key that the caller authenticated with.
     pub present: SpkiHash,
+    /// The key to register.
     pub new: SpkiHash,
 }
 
@@ -41,7 +42,8 @@ impl CommandHandler for RegisterKey {
         for key in older {
             tx.put(Row::Key(KeyRecord { removed: true, ..key }));
         }
-        register(tx, self.new, identity.clone(), None)?;
+        let join_token = None;
+        register(tx, self.new, identity.clone(), join_token)?;
         match identity {
             Actor::Host(id) => {
                 if let Some(host) = tx.state().host(id).cloned() {
@@ -88,8 +90,8 @@ mod tests {
     fn an_identity_cannot_use_the_key_of_another() {
         let mut lab = Lab::new();
         let (a, b) = (lab.host("a", 4), lab.host("b", 4));
-        let of = |lab: &Lab, id| lab.state.host(id).unwrap().spki;
-        let (present, new) = (of(&lab, a), of(&lab, b));
+        let key_of = |lab: &Lab, id| lab.state.host(id).unwrap().spki;
+        let (present, new) = (key_of(&lab, a), key_of(&lab, b));
         let refused = lab.as_host(a, Command::RegisterKey(RegisterKey { present, new })).unwrap_err();
         assert_eq!(refused.code, Code::IdTaken);
         let swapped = RegisterKey { present: new, new: [84; 32] };

@@ -1,6 +1,6 @@
 //! The replicated command `SetBudget`, behind `stratavore budget set`. A budget's scope names whose spending it counts, such as `global` or
-//! `project:NAME`. Its window is the current period. A grant is a part of a budget that a host may spend without asking again. The bill is
-//! the record of all spending by day.
+//! `project:NAME`. Its window is the time span of its current period. A grant is a part of a budget that a host may spend without asking
+//! again. The bill is the record of all spending by day.
 
 use crate::audit::Arguments;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
@@ -28,6 +28,7 @@ pub struct SetBudget {
     /// What happens to a request that the budget does not cover. `None` keeps the present action; a new budget then gets `park`, which
     /// makes the session wait.
     pub action: Option<Action>,
+    /// The time zone in which the periods begin and end.
     pub time_zone: String,
     /// The current period in that zone.
     pub window: Window,
@@ -54,11 +55,12 @@ impl CommandHandler for SetBudget {
         let state = tx.state();
         self.check(state)?;
         let before =
-            budgets(state, Some(&self.scope)).find(|it| (it.period, it.unit) == (self.period, self.unit));
+            budgets(state, Some(&self.scope)).find(|old| (old.period, old.unit) == (self.period, self.unit));
         if before.is_none() && budgets(state, None).count() >= BUDGETS_MAX {
             let message = format!("there are {BUDGETS_MAX} budgets already");
             return Err(Rejected::new(Code::TooMany, message, "stratavore budget remove"));
         }
+        // The existing budget's spending carries over only if its window has not ended.
         let current = before.filter(|before| before.window.contains(tx.now()));
         let mut budget = Budget {
             scope: self.scope.clone(),
@@ -69,16 +71,20 @@ impl CommandHandler for SetBudget {
             time_zone: self.time_zone.clone(),
             // Hosts hold grants until the end time that they were given, so a new zone applies from the next window on.
             window: current.map_or(self.window, |current| current.window),
+            // The log position at which the window began. Grants from before it are invalid.
             opened: current.map_or_else(|| tx.epoch(), |current| current.opened),
             spent: current.map_or_else(|| self.billed(state), |current| current.spent),
             granted: current.map_or(0, |current| current.granted),
+            // The cost of the largest request that has had to wait for grants to be returned.
             wanted: 0,
+            // The highest percentage that an event has warned of. Raising the amount lets the warnings start again.
             warned: current
                 .filter(|current| current.amount >= self.amount)
                 .map_or(0, |current| current.warned),
         };
         Budget::event(&self.scope, tx, EventKind::BudgetSet, &budget.to_string());
-        for (kind, reason) in budget.warnings(false) {
+        let request_refused = false;
+        for (kind, reason) in budget.warnings(request_refused) {
             Budget::event(&self.scope, tx, kind, &reason);
         }
         tx.put(Spending::Budget(budget).into());

@@ -4,7 +4,8 @@
 //! silent until all its runners must have stopped.
 //!
 //! When its host loses contact, a `stop` runner stops and may start elsewhere, while a `keep` runner runs on and is never replaced. A
-//! runner's hold is how long it may keep running while its host has no contact with the leader.
+//! runner's hold is how long it may keep running while its host has no contact with the leader. A host's lease is how long it counts as
+//! present after a renewal. Maintenance extends (widens) both.
 
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
@@ -32,6 +33,7 @@ impl CommandHandler for StopWaitingForHost {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let host = known_host(tx, self.host)?;
+        // `unlisted` is true from a recovery until the host has sent its list.
         if !host.unlisted {
             return Ok(Success::done(Reply::Host(self.host)));
         }
@@ -40,6 +42,7 @@ impl CommandHandler for StopWaitingForHost {
             let next = "bring it back, or declare it dead with `stratavore hosts declare-dead`";
             return Err(Rejected::new(Code::NotCoverable, message, next));
         }
+        // After the longest hold that any runner can have, every `stop` runner of the host has stopped.
         let longest = tx.state().cluster().map_or(u64::MAX, |cluster| cluster.lease.hold_max_ms);
         if !waited_enough(longest, self.waited_ms) {
             let message = format!("host {} was waited for {} ms of {longest}", host.name, self.waited_ms);
@@ -68,12 +71,14 @@ fn why_list_is_required(tx: &Tx<'_>, host: &HostRecord) -> Option<&'static str> 
     if tx.state().runners_on(host.id).any(|runner| keeps(runner.on_disconnect)) {
         return Some("it had runners that are kept");
     }
-    // In the lost entries, the host may have been given `keep` runners that are pending or ended here.
-    let raised_at = tx.state().cluster().map_or(0, |cluster| cluster.raised_at_index);
-    let elsewhere = tx.state().runners().any(|runner| {
-        keeps(runner.spec.on_disconnect) && runner.queued.index <= raised_at && runner.occupies().is_none()
+    // In the lost entries, the host may have been given `keep` runners that are pending or ended in this state.
+    let recovery_index = tx.state().cluster().map_or(0, |cluster| cluster.raised_at_index);
+    let may_have_kept = tx.state().runners().any(|runner| {
+        keeps(runner.spec.on_disconnect)
+            && runner.queued.index <= recovery_index
+            && runner.occupies().is_none()
     });
-    elsewhere.then_some("it may have runners that are kept")
+    may_have_kept.then_some("it may have runners that are kept")
 }
 
 #[cfg(test)]
@@ -87,6 +92,7 @@ mod tests {
     /// 1.01 times the default longest hold.
     const LONGEST_WAITED: u64 = 606_000;
 
+    /// A cluster just after a recovery, with two hosts, and a runner with this policy on the first.
     fn recovered(policy: OnDisconnect) -> (Lab, HostId, HostId, RunnerId) {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
@@ -96,6 +102,7 @@ mod tests {
         (lab, a, b, runner)
     }
 
+    /// Records a recovery, which raises the cluster's incarnation number.
     fn raise(lab: &mut Lab) {
         let raise = RaiseIncarnation { n: 2, nonce: [9; 16], reason: "quorum lost".into() };
         lab.system(Command::RaiseIncarnation(raise)).unwrap();

@@ -13,9 +13,11 @@ use crate::tx::Tx;
 /// Reserves a host for runners that tolerate its taints; runners already there stay.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct TaintHost {
-    /// Name or id.
+    /// The host's name or id.
     pub host: String,
+    /// The taints to add. A taint that is also in `remove` is kept.
     pub add: Vec<String>,
+    /// The taints to remove.
     pub remove: Vec<String>,
 }
 
@@ -43,6 +45,7 @@ impl CommandHandler for TaintHost {
         host.taints.extend_from_slice(&self.add);
         host.taints.sort_unstable();
         host.taints.dedup();
+        // Check the merged list too, because the number of taints is limited.
         check_names("add", host.taints.iter())?;
         if host.taints != before {
             tx.host_event(EventKind::HostTainted, &host, &host.taints.join(","));

@@ -2,8 +2,8 @@
 //! scheduler reads them.
 //!
 //! A group is a named set of runners that are placed with regard to each other. A taint is a tag on a host that keeps away runners that do
-//! not tolerate it. A countable resource, such as GPUs or licences, belongs either to a host or, as a shared resource, to the whole
-//! cluster.
+//! not tolerate it. A countable resource, such as GPUs or licences, belongs either to a host or to the whole cluster. One that belongs
+//! to the cluster is called shared.
 
 mod condition;
 
@@ -33,6 +33,7 @@ pub const EACH_HOST: &str = "host";
 /// A runner's placement requirements and preferences.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize)]
 pub struct Constraints {
+    /// The group that the runner belongs to.
     pub group: Option<Group>,
     /// The host label over whose values the runner's group is spread, or [`EACH_HOST`]; empty means no spreading.
     pub spread: String,
@@ -42,14 +43,17 @@ pub struct Constraints {
     pub shared: Amounts,
     /// The taints that the runner tolerates.
     pub tolerations: Vec<String>,
+    /// Conditions that must be true of the runner's host.
     pub require: Vec<Condition>,
-    /// Conditions that must be false. Forbidding a group works both ways: its runners are also kept off this runner's host.
+    /// Conditions that must be false. Forbidding a group works both ways: that group's runners are also kept off this runner's host.
     pub forbid: Vec<Condition>,
+    /// Conditions that make a host a better choice if they are true.
     pub prefer: Vec<Condition>,
+    /// Conditions that make a host a worse choice if they are true.
     pub avoid: Vec<Condition>,
 }
 
-/// Hashes only what decides which hosts are suitable regardless of their runners, so it leaves out groups and preferences.
+/// Hashes only the constraints that rule out a host whatever else runs on it. So groups and preferences are left out.
 /// [`crate::Need::fingerprint`] relies on this.
 impl Hash for Constraints {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
@@ -60,6 +64,7 @@ impl Hash for Constraints {
     }
 }
 
+/// Pairs each condition of `yes` with `true`, and each of `no` with `false`.
 fn with_polarity<'a>(
     yes: &'a [Condition],
     no: &'a [Condition],
@@ -123,25 +128,26 @@ impl Constraints {
         check_amounts(FIELD, &amounts)?;
         let mut stored = Self { resources: Amounts::new(), shared: Amounts::new(), ..self.clone() };
         for (name, amount) in amounts.into_iter().filter(|(_, amount)| *amount > 0) {
-            let side =
+            let target =
                 if is_shared(state, &name, amount)? { &mut stored.shared } else { &mut stored.resources };
-            side.insert(name, amount);
+            target.insert(name, amount);
         }
         if stored.group.is_none() && !stored.spread.is_empty() {
             stored.group = Some(Group::named("default".into()));
         }
         let lists = [&mut stored.require, &mut stored.forbid, &mut stored.prefer, &mut stored.avoid];
-        let named = lists.into_iter().flatten().filter_map(|condition| match condition {
+        let named_groups = lists.into_iter().flatten().filter_map(|condition| match condition {
             Condition::Group(group) => Some(group),
             _ => None,
         });
-        for group in named.chain(&mut stored.group) {
+        for group in named_groups.chain(&mut stored.group) {
             *group = qualify_group(group, project)?;
         }
         stored.check_possible()?;
         Ok(stored)
     }
 
+    /// Refuses constraints that could never be met.
     fn check_possible(&self) -> Result<(), Rejected> {
         if let Some(both) = self.require.iter().find(|condition| self.forbid.contains(condition)) {
             return Err(Rejected::bad_argument(
@@ -161,8 +167,10 @@ impl Constraints {
     }
 }
 
+/// The request field that a refusal names.
 const FIELD: &str = "spec.constraints";
 
+/// Checks a group's name, and prefixes it with `PROJECT/` unless it has that prefix.
 fn qualify_group(group: &Group, project: &ProjectName) -> Result<Group, Rejected> {
     let prefix = format!("{project}/");
     let name = group.as_str().strip_prefix(&prefix).unwrap_or_else(|| group.as_str());
@@ -194,6 +202,7 @@ fn is_shared(state: &State, name: &str, amount: u64) -> Result<bool, Rejected> {
     }
 }
 
+/// Finds a host that declares this resource and has not been removed.
 pub(crate) fn host_with<'a>(state: &'a State, resource: &str) -> Option<&'a HostRecord> {
     state.hosts().find(|host| host.state != HostState::Removed && host.resources.contains_key(resource))
 }
@@ -255,9 +264,11 @@ pub struct Shortage<'a> {
     pub name: &'a str,
     pub needed: u64,
     pub free: u64,
+    /// The total amount, whether free or in use.
     pub all: u64,
 }
 
+/// Lists every needed resource with its free amount, even if there is enough of it.
 fn availability<'a>(
     needed: &'a Amounts,
     all: &'a Amounts,
@@ -269,6 +280,7 @@ fn availability<'a>(
     })
 }
 
+/// The resources of which less is free than `needed`. `all` holds the total amounts.
 pub fn shortages<'a>(
     needed: &'a Amounts,
     all: &'a Amounts,

@@ -6,7 +6,12 @@ use std::sync::Arc;
 use super::State;
 use crate::row::{Row, RowKey};
 
+/// The values for the parameter `adding` of `index_row`.
+const ADDING: bool = true;
+const REMOVING: bool = false;
+
 impl State {
+    /// Inserts or replaces a row, and returns the row that it replaced.
     pub(crate) fn put(&mut self, row: Row) -> Option<Row> {
         let new = row.clone();
         let old = match row {
@@ -39,11 +44,12 @@ impl State {
                 self.secrets.insert((row.holder.clone(), row.name.clone()), row).map(Row::Secret)
             }
         };
-        old.iter().for_each(|old| self.index_row(old, false));
-        self.index_row(&new, true);
+        old.iter().for_each(|old| self.index_row(old, REMOVING));
+        self.index_row(&new, ADDING);
         old
     }
 
+    /// Removes a row, and returns it.
     pub(crate) fn remove(&mut self, key: &RowKey) -> Option<Row> {
         let old = match key {
             RowKey::Cluster => self.cluster.take().map(Row::Cluster),
@@ -76,7 +82,7 @@ impl State {
             }
         };
         if let Some(row) = &old {
-            self.index_row(row, false);
+            self.index_row(row, REMOVING);
         }
         old
     }
@@ -107,7 +113,7 @@ impl State {
         }
     }
 
-    /// Records a changed row for the digest.
+    /// Records a changed row for the digest. `before` and `now` are its old and new content; `None` means that it is absent.
     pub(crate) fn record_digest_change(&mut self, key: &RowKey, before: Option<Row>, now: Option<&Row>) {
         self.lazy_digest.changed(key, before, now);
     }
@@ -117,10 +123,11 @@ impl State {
         Self::from_rows(self.rows()).index == self.index
     }
 
+    /// Adds a row to the derived indexes, or takes it out of them if `adding` is false.
     fn index_row(&mut self, row: &Row, adding: bool) {
         match row {
             Row::Runner(runner) => {
-                // A runner's change affects its host's free capacity.
+                // A runner's change affects its host's free capacity, so the host is taken out of the index and then added again.
                 let host = runner.occupies().and_then(|id| self.hosts.get(&id).map(Arc::as_ref));
                 self.index.remove_host(host);
                 if adding {

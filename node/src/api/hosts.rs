@@ -1,5 +1,5 @@
 //! `HostService`: lists hosts, and changes their labels, resources and availability. A host's gateway is the node to which it is
-//! connected. Its lease is the time for which it still counts as present without further contact, which only the leader tracks.
+//! connected. A host's lease is the time for which it still counts as present without further contact. Only the leader tracks leases.
 
 use std::time::Duration;
 
@@ -19,11 +19,12 @@ use crate::api::error::ApiError;
 use crate::convert::{command, constraints, host, id};
 
 impl Api {
-    /// Converts a host for a response, and adds its connection and lease. If another node is its gateway, it counts as connected when the
-    /// state says that it is ready. `lease_ms_left` is the leader's report, for use when this node is not the leader.
+    /// Converts a host for a response, and adds its connection and lease. A host whose gateway is another node counts as connected
+    /// if the state says that it is ready. `lease_ms_left` is the leader's report, for use when this node is not the leader.
     pub(super) fn host(&self, record: &HostRecord, state: &State, lease_ms_left: Option<i64>) -> Host {
         // The lease of a cluster's only host never expires (rule P13 in docs/protocol.md).
-        let bounded = record.lease.bound != LeaseBound::Unbounded && record.state == HostState::Ready;
+        let expires = record.lease.bound != LeaseBound::Unbounded && record.state == HostState::Ready;
+        // `silence` is how long the host has not renewed its lease. It is `None` unless this node leads.
         let left = record.host_epoch.and_then(|epoch| self.renewals.silence(record.id, epoch)).map(|age| {
             let left = Duration::from_millis(record.lease.ttl_ms).saturating_sub(age);
             i64::try_from(left.as_millis()).unwrap_or(i64::MAX)
@@ -31,7 +32,7 @@ impl Api {
         let is_elsewhere = record.gateway.is_some_and(|gateway| gateway != self.node);
         let connected =
             record.state == HostState::Ready && (is_elsewhere || self.hub.connected(record).is_some());
-        host::to_proto(record, state, left.or(lease_ms_left).filter(|_| bounded), connected)
+        host::to_proto(record, state, left.or(lease_ms_left).filter(|_| expires), connected)
     }
 
     fn host_from_reply(&self, state: &State, reply: &Reply) -> Option<Host> {
@@ -46,12 +47,13 @@ impl Api {
         _: Authorized<Read>,
         request: ListHostsRequest,
     ) -> Result<ListHostsResponse, ApiError> {
-        let (info, survey) = tokio::join!(self.prepare_read(request.read), self.survey_leader());
+        let (info, leases) = tokio::join!(self.prepare_read(request.read), self.survey_leader());
         let info = info?;
+        // `shared` is the use of the resources that belong to the whole cluster and not to one host.
         let (hosts, shared) = self.raft.read(|state| {
             let is_included =
                 |record: &&HostRecord| request.include_removed || record.state != HostState::Removed;
-            let to_response = |record: &HostRecord| self.host(record, state, survey.lease_ms_left(record.id));
+            let to_response = |record: &HostRecord| self.host(record, state, leases.lease_ms_left(record.id));
             (state.hosts().filter(is_included).map(to_response).collect(), constraints::shared(state))
         });
         Ok(ListHostsResponse { hosts, shared, info: Some(info) })
@@ -138,6 +140,7 @@ impl Api {
         let respond = |state: &State, reply: &Reply| {
             self.host_from_reply(state, reply).map(|host| DeclareHostDeadResponse { host: Some(host) })
         };
+        // `seen` is the log position of the state that the operator saw. The command fails if the host got runners after that.
         let seen = seen.map(id::epoch_of);
         let command = Command::DeclareHostDead(DeclareHostDead { host, seen });
         self.mutate(&who, &request_id, Ok(command), respond).await

@@ -1,4 +1,4 @@
-//! The `lease` section of the configuration. A host renews its *lease* regularly to count as alive, and a
+//! The `lease` section of the configuration. A host renews its *lease* regularly to count as alive. A
 //! runner's *hold* is how long it may keep running after its host has lost contact (rules P5, P7, P9 in
 //! docs/protocol.md). `stratavored init` copies these values into the replicated state; changing them
 //! afterwards has no effect.
@@ -8,9 +8,9 @@ use stratavore_model::LeaseSettings;
 
 use crate::config::Problem;
 
-/// With a shorter lease, a busy machine would be declared unreachable.
+/// The shortest lease. With a shorter one, a busy machine would be declared unreachable.
 const TTL_MS_MIN: u64 = 1_000;
-/// To let runners survive longer outages, raise `hold_ms` instead.
+/// The longest lease. To let runners survive longer outages, raise `hold_ms` instead.
 const TTL_MS_MAX: u64 = 300_000;
 /// The longest hold that any cluster may choose (rule P9).
 const HOLD_MS_MAX: u64 = 24 * 3600 * 1000;
@@ -21,7 +21,7 @@ const HOLD_MS_MAX: u64 = 24 * 3600 * 1000;
 pub struct Lease {
     /// How long a host counts as reachable after a renewal.
     pub ttl_ms: u64,
-    /// How often an agent renews.
+    /// How often a host's agent renews the lease.
     pub renew_ms: u64,
     /// How long a runner gets between SIGTERM and SIGKILL.
     pub kill_grace_ms: u64,
@@ -40,6 +40,7 @@ impl Default for Lease {
 }
 
 impl Lease {
+    /// Converts the section to the form in which the replicated state stores it.
     pub(crate) fn numbers(&self) -> LeaseSettings {
         let Self { ttl_ms, renew_ms, kill_grace_ms, hold_ms, hold_max_ms } = *self;
         LeaseSettings { ttl_ms, renew_ms, kill_grace_ms, hold_ms, hold_max_ms }

@@ -70,17 +70,20 @@ macro_rules! services {
     };
 }
 
+// Invokes the macro above with the generated list of services and their methods.
 stratavore_proto::api_services!(services);
 
 /// Builds all services of the API port, including those for other nodes, health checks and reflection.
 pub(crate) async fn routes(api: Arc<Api>, peers: Peers) -> Routes {
     let mut routes = Routes::builder();
+    // The session code serves the API calls that runners make, so it needs a reference back to the API.
     api.sessions.api.get_or_init(|| Arc::downgrade(&api));
     add_services(&mut routes, &Grpc(api));
     routes.add_service(
         PeerServiceServer::new(peers).max_decoding_message_size(crate::sessions::MESSAGE_BYTES_MAX),
     );
     let (reporter, health) = tonic_health::server::health_reporter();
+    // The empty name stands for the server as a whole.
     reporter.set_service_status("", tonic_health::ServingStatus::Serving).await;
     for service in SERVICES {
         reporter.set_service_status(service, tonic_health::ServingStatus::Serving).await;

@@ -18,7 +18,7 @@ use stratavore_proto::v1::peer_service_client::PeerServiceClient;
 use stratavore_raft::Handle;
 use tokio_util::sync::CancellationToken;
 
-use crate::convert::id;
+use crate::convert::id::now as wall_clock;
 use crate::health::notes::NodeNotes;
 use crate::peer::channels::Channels;
 
@@ -32,16 +32,16 @@ const SAMPLES_MIN: usize = 3;
 const SAMPLE_LIFETIME: Duration = Duration::from_secs(600);
 
 /// Pause between two polling rounds.
-const PERIOD: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The pause between two rounds while too few voters have answered.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The time limit of one poll. A slower answer would be too imprecise, and a dead voter must not delay the
 /// round.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What a voter's clock showed, and when that was by this node's monotonic clock.
+/// One reading of a voter's wall clock. `at` is the time of the reading by this node's monotonic clock.
 #[derive(Debug, Clone, Copy)]
 struct ClockSample {
     wall: Millis,
@@ -141,7 +141,7 @@ pub(crate) fn describe_offset(ahead_ms: i64) -> String {
     format!("{} s {side}", ahead_ms.unsigned_abs() / 1000)
 }
 
-/// The shared handle of [`Clocks`], which supplies the real time. Cheap to clone.
+/// A shared handle to [`Clocks`]. It reads this node's real clocks, and passes them in. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Clock {
     clocks: Arc<Mutex<Clocks>>,
@@ -158,12 +158,12 @@ impl Clock {
 
     /// The current time by this node's clock, or by the voters' median if that clock is off.
     pub(crate) fn now(&self) -> Millis {
-        self.lock().stamp(id::now(), Instant::now())
+        self.lock().stamp(wall_clock(), Instant::now())
     }
 
     /// How far this node's clock is ahead of the voters' median; none while unknown.
     pub(crate) fn ahead_ms(&self) -> Option<i64> {
-        self.lock().ahead_ms(id::now(), Instant::now())
+        self.lock().ahead_ms(wall_clock(), Instant::now())
     }
 }
 
@@ -171,6 +171,7 @@ impl Clock {
 pub(crate) struct ClockWatch {
     pub(crate) node: NodeId,
     pub(crate) raft: Handle,
+    /// The gRPC connections to the other nodes.
     pub(crate) channels: Channels,
     pub(crate) clock: Clock,
 }
@@ -180,6 +181,7 @@ impl ClockWatch {
     pub(crate) async fn run(self, stop: CancellationToken) -> Result<(), Infallible> {
         let mut leadership = self.raft.leadership();
         let mut was_off = false;
+        // Notes are reports about this node that go into the cluster's event log.
         let mut notes = NodeNotes::new(self.node, self.raft.clone());
         loop {
             leadership.mark_unchanged();
@@ -187,7 +189,7 @@ impl ClockWatch {
                 let has_enough = self.poll_voters().await;
                 was_off = self.check_own_clock(was_off, &mut notes).await;
                 notes.flush().await;
-                if has_enough { PERIOD } else { RETRY }
+                if has_enough { POLL_INTERVAL } else { RETRY_INTERVAL }
             };
             let pause = tokio::select! {
                 () = stop.cancelled() => return Ok(()),
@@ -207,9 +209,9 @@ impl ClockWatch {
     async fn poll_voters(&self) -> bool {
         let voters: BTreeSet<NodeId> = self.raft.membership().voters().collect();
         let others: Vec<NodeId> = voters.iter().copied().filter(|voter| *voter != self.node).collect();
-        let enough = voters.len() >= SAMPLES_MIN;
+        let has_enough_voters = voters.len() >= SAMPLES_MIN;
         self.clock.lock().set_voters(voters);
-        if !enough {
+        if !has_enough_voters {
             return true;
         }
         let answers = join_all(others.into_iter().map(|voter| self.clock_of(voter))).await;
@@ -217,7 +219,7 @@ impl ClockWatch {
         for (voter, wall, at) in answers.into_iter().flatten() {
             clocks.record_sample(voter, wall, at);
         }
-        clocks.estimates(id::now(), Instant::now()).len() >= SAMPLES_MIN
+        clocks.estimates(wall_clock(), Instant::now()).len() >= SAMPLES_MIN
     }
 
     async fn clock_of(&self, voter: NodeId) -> Option<(NodeId, Millis, Instant)> {
@@ -249,7 +251,7 @@ impl ClockWatch {
     }
 
     async fn hand_over(&self) {
-        let candidates = self.clock.lock().accurate_voters(id::now(), Instant::now());
+        let candidates = self.clock.lock().accurate_voters(wall_clock(), Instant::now());
         for voter in candidates {
             match self.raft.transfer_leadership(Some(voter)).await {
                 Ok(leader) => {

@@ -1,5 +1,5 @@
-//! Verifies the *audit chain*. Each event has a *link*, a hash of the event and of the previous event's link,
-//! so altering or removing an event breaks the chain. The caller feeds in events in the order of their ids.
+//! Verifies the *audit chain*. Each event has a *link*: a hash of the event and of the previous event's link.
+//! So altering or removing an event breaks the chain. The caller feeds in events in the order of their ids.
 //! There is no I/O here.
 //!
 //! Events from before the chain was introduced have no link. A restore starts a new *incarnation* of the
@@ -14,8 +14,8 @@ use stratavore_model::{CHAIN_START, EventId, Link, RecordedEvent};
 pub(crate) enum Break {
     /// This event differs from what the cluster wrote.
     Altered(EventId),
-    /// `before` does not follow from `after`: an event between them is missing, or one was altered. `after`
-    /// is `None` at the start.
+    /// The chain breaks after the event `after` and before the event `before`: an event between them is missing,
+    /// or one was altered. `after` is `None` at the start.
     Missing { after: Option<EventId>, before: EventId },
 }
 
@@ -33,14 +33,18 @@ enum Predecessor {
 /// The state of one verification.
 #[derive(Debug)]
 pub(crate) struct Chain {
-    before: Predecessor,
+    predecessor: Predecessor,
     /// Whether an event with a link has been seen. All later events must have one.
     begun: bool,
+    /// The incarnation of the previous event or gap. It starts as `u64::MAX`, so that the first event starts no new one.
     incarnation: u64,
     /// Events that must still appear, in order, with the links that they must have.
     expected: VecDeque<(EventId, Option<Link>)>,
+    /// The first event that was verified.
     pub(crate) first: Option<EventId>,
+    /// The latest event that was verified.
     pub(crate) last: Option<EventId>,
+    /// How many events were verified.
     pub(crate) events: u64,
     /// How many events had no link, because they are older than the chain.
     pub(crate) uncovered: u64,
@@ -48,13 +52,13 @@ pub(crate) struct Chain {
 
 impl Chain {
     /// Starts a verification whose first event follows `link`. With `None` it starts at or before the
-    /// beginning of the chain.
+    /// beginning of the chain. `expected` lists events that must appear, with their links.
     pub(crate) fn after(
         link: Option<Link>,
         expected: impl IntoIterator<Item = (EventId, Option<Link>)>,
     ) -> Self {
         Self {
-            before: Predecessor::Link(link.unwrap_or(CHAIN_START)),
+            predecessor: Predecessor::Link(link.unwrap_or(CHAIN_START)),
             begun: link.is_some(),
             incarnation: u64::MAX,
             expected: expected.into_iter().collect(),
@@ -67,7 +71,7 @@ impl Chain {
 
     /// Starts a verification that accepts its first event's link unchecked.
     pub(crate) fn anywhere(expected: impl IntoIterator<Item = (EventId, Option<Link>)>) -> Self {
-        Self { before: Predecessor::Anything, ..Self::after(None, expected) }
+        Self { predecessor: Predecessor::Anything, ..Self::after(None, expected) }
     }
 
     /// Whether `id` belongs to a later incarnation than the previous event.
@@ -79,10 +83,10 @@ impl Chain {
     pub(crate) fn allow_predecessors(&mut self, mut links: Vec<Link>) {
         // Also allow the last link seen. `links` misses it if that incarnation ended before its progress was
         // recorded in Postgres.
-        if let Predecessor::Link(last) = self.before {
+        if let Predecessor::Link(last) = self.predecessor {
             links.push(last);
         }
-        self.before = Predecessor::OneOf(links);
+        self.predecessor = Predecessor::OneOf(links);
     }
 
     /// Skips a recorded gap: the events just before `before` were lost, and the last of them had `link`.
@@ -91,7 +95,7 @@ impl Chain {
     /// The gap has no link although the chain has begun.
     pub(crate) fn gap(&mut self, before: EventId, link: Option<Link>) -> Result<(), Break> {
         match link {
-            Some(link) => (self.before, self.begun) = (Predecessor::Link(link), true),
+            Some(link) => (self.predecessor, self.begun) = (Predecessor::Link(link), true),
             None if self.begun => return Err(Break::Altered(before)),
             None => {}
         }
@@ -104,18 +108,18 @@ impl Chain {
     /// # Errors
     /// The chain breaks before or at it.
     pub(crate) fn event(&mut self, event: &RecordedEvent) -> Result<(), Break> {
-        self.expect(event.id)?;
+        self.check_none_skipped(event.id)?;
         match event.link {
             None if self.begun => return Err(Break::Altered(event.id)),
             None => {
                 self.uncovered += 1;
-                self.before = Predecessor::Link(CHAIN_START);
+                self.predecessor = Predecessor::Link(CHAIN_START);
             }
             Some(link) => {
                 if !self.follows(event, &link) {
                     return Err(Break::Missing { after: self.last, before: event.id });
                 }
-                (self.before, self.begun) = (Predecessor::Link(link), true);
+                (self.predecessor, self.begun) = (Predecessor::Link(link), true);
             }
         }
         if self.expected.front().is_some_and(|(id, _)| *id == event.id)
@@ -141,7 +145,7 @@ impl Chain {
     }
 
     fn follows(&self, event: &RecordedEvent, link: &Link) -> bool {
-        match &self.before {
+        match &self.predecessor {
             Predecessor::Anything => true,
             Predecessor::Link(before) => event.link_after(before) == *link,
             Predecessor::OneOf(links) => {
@@ -150,7 +154,8 @@ impl Chain {
         }
     }
 
-    fn expect(&self, id: EventId) -> Result<(), Break> {
+    /// Fails if an expected event should have come before `id`.
+    fn check_none_skipped(&self, id: EventId) -> Result<(), Break> {
         match self.expected.front() {
             Some((missing, _)) if *missing < id => Err(Break::Missing { after: self.last, before: id }),
             _ => Ok(()),
@@ -228,12 +233,12 @@ mod tests {
         chain.gap(log[7].id, log[6].link).unwrap();
         chain.event(&log[7]).unwrap();
         assert_eq!(chain.gap(log[8].id, None), Err(Break::Altered(log[8].id)));
-        let mut raised = event(6, EventKind::ClusterRecovered);
-        raised.id.incarnation = 2;
-        raised.link = Some(raised.link_after(&log[4].link.unwrap()));
+        let mut restored = event(6, EventKind::ClusterRecovered);
+        restored.id.incarnation = 2;
+        restored.link = Some(restored.link_after(&log[4].link.unwrap()));
         let mut chain = verified(Chain::after(None, None), &log).unwrap();
-        assert!(chain.starts_new_incarnation(raised.id));
+        assert!(chain.starts_new_incarnation(restored.id));
         chain.allow_predecessors(vec![log[4].link.unwrap()]);
-        chain.event(&raised).unwrap();
+        chain.event(&restored).unwrap();
     }
 }

@@ -3,11 +3,17 @@
 /// The step that has just been completed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CrashPoint {
+    /// The open Postgres transaction has advanced the record of the last exported event.
     CursorMoved,
+    /// That transaction has also written the events and the rows derived from them.
     Projected,
+    /// That transaction has committed.
     Committed,
+    /// A message has been sent to RabbitMQ.
     Published,
+    /// RabbitMQ has confirmed a message.
     Confirmed,
+    /// The delivery has been recorded.
     Marked,
 }
 
@@ -40,6 +46,7 @@ mod crash {
         Some((step.to_owned(), times.parse().ok()?))
     });
 
+    /// How often the wanted step has been reached.
     static REACHED: AtomicU64 = AtomicU64::new(0);
 
     pub(super) fn at(step: CrashPoint) {

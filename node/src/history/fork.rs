@@ -3,9 +3,9 @@
 //! share, and marks the other history's later rows as *abandoned*. Rows whose ids this cluster needs are
 //! *displaced*: moved to the table `displaced_events`.
 //!
-//! An event id consists of the *incarnation*, which each restore raises, the Raft index and an ordinal. An
-//! event's *link* is a hash over all events up to it. Each incarnation has a *cursor* row that names its last
-//! event in Postgres.
+//! An event id has three parts: the *incarnation*, the Raft index and an ordinal. The incarnation is a number
+//! that each restore raises. An event's *link* is a hash over all events up to it. Each incarnation has a
+//! *cursor* row that names its last event in Postgres.
 
 use sqlx::PgConnection;
 use stratavore_model::{EventId, Link, RecordedEvent};
@@ -36,14 +36,15 @@ pub(crate) fn is_ours(raft: &Handle, id: EventId, link: Option<Link>) -> Result<
     })
 }
 
-/// Finds the newest row of `events` that this node's log also has, or that is older than the log, and returns
-/// its id and link. Equal links imply that all earlier events are equal too.
+/// Finds the newest row of the table `events` that this node's log also has, or that is older than the log.
+/// Returns its id and link. Equal links imply that all earlier events are equal too.
 pub(crate) async fn last_shared(
     database: &mut Database,
     raft: &Handle,
 ) -> Result<(EventId, Option<Link>), Fault> {
     let mut upto = end_of(u64::MAX);
     loop {
+        // `store::id` gives the id's three columns.
         let from = store::id(raft.newest_event_upto(upto)?.unwrap_or(upto));
         let rows =
             database.rows(statement(sql::LINKS_BACKWARDS).bind(from.0).bind(from.1).bind(from.2)).await?;
@@ -51,7 +52,8 @@ pub(crate) async fn last_shared(
             return Ok((EventId::default(), None));
         }
         for row in &rows {
-            let (id, link) = (store::event_id(row)?, store::link(row, 3)?);
+            let link_column = 3;
+            let (id, link) = (store::event_id(row)?, store::link(row, link_column)?);
             if id.index == 0 || is_ours(raft, id, link)? != Some(false) {
                 return Ok((id, link));
             }
@@ -70,10 +72,11 @@ pub(crate) const fn end_of(incarnation: u64) -> EventId {
 pub(crate) struct Fork {
     /// The id and link of the last shared event.
     pub(crate) shared: (EventId, Option<Link>),
-    /// The incarnation whose cursor is active.
+    /// The newest incarnation whose cursor is not abandoned.
     pub(crate) active_incarnation: Option<u64>,
     /// Whether any rows must be displaced.
     pub(crate) displaces: bool,
+    /// This cluster's current incarnation.
     incarnation: u64,
     /// The earlier incarnations in which this cluster has events after the fork.
     continued: Vec<i64>,
@@ -82,6 +85,7 @@ pub(crate) struct Fork {
 }
 
 impl Fork {
+    /// Finds the fork, and works out what a takeover would change. It writes nothing.
     pub(crate) async fn find(
         database: &mut Database,
         raft: &Handle,
@@ -92,6 +96,7 @@ impl Fork {
             (state.incarnation(), state.cluster().map_or(0, |cluster| cluster.raised_at_index))
         });
         let (mut continued, mut last_indexes, mut later) = (Vec::new(), Vec::new(), incarnation);
+        // Walk back through the earlier incarnations in this node's log, as far as the fork. `later` is the one visited last.
         while let Some(last) = raft.newest_event_upto(end_of(later.saturating_sub(1)))?
             && last > shared.0
             && last.incarnation < later
@@ -109,15 +114,9 @@ impl Fork {
             };
             last_indexes.push((row.incarnation, index));
         }
-        let holder = cursor::active(cursors).map(|row| row.incarnation);
-        let fork = Self {
-            shared,
-            active_incarnation: holder,
-            displaces: false,
-            incarnation,
-            continued,
-            last_indexes,
-        };
+        let active_incarnation = cursor::active(cursors).map(|row| row.incarnation);
+        let fork =
+            Self { shared, active_incarnation, displaces: false, incarnation, continued, last_indexes };
         let displaces = !database.rows(fork.bind_displaced_range(sql::ANY_TO_DISPLACE)).await?.is_empty();
         Ok(Self { displaces, ..fork })
     }

@@ -1,11 +1,11 @@
-//! Decides which message the *relay*, the task that publishes events to RabbitMQ, sends next (rule P28 in
-//! docs/protocol.md). Messages with the same *key* are delivered in order, so each key has a queue whose head
+//! Decides which message the *relay* sends next (rule P28 in docs/protocol.md). The relay is the task that publishes events to
+//! RabbitMQ. Messages with the same *key* are delivered in order, so each key has a queue whose head
 //! is its only unconfirmed message. Many keys are in flight at once, and a refused message delays only its
 //! own key. There is no I/O and no clock here.
 //!
-//! Messages come from the *outbox*, a table or the event log. A message that the broker keeps refusing,
-//! normally because one of its queues is full, is *parked*: the relay gives up on it and continues with the
-//! next.
+//! Messages are read in pages from the *outbox*, which is either a Postgres table or the event log. The broker may keep refusing a
+//! message, normally because one of the broker's own queues is full. Such a message is *parked*: the relay gives up on it and
+//! continues with the next.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -54,7 +54,9 @@ pub(crate) struct Depth {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Message {
     pub(crate) id: EventId,
+    /// The key within which messages stay in order.
     pub(crate) order_key: String,
+    /// The key by which the broker routes the message to its queues.
     pub(crate) routing_key: String,
     pub(crate) kind: String,
     pub(crate) subject: String,
@@ -117,11 +119,16 @@ pub(crate) struct Failed {
 #[derive(Debug, Default)]
 pub(crate) struct KeyQueues {
     key_queues: BTreeMap<String, KeyQueue>,
+    /// The keys in [`Phase::Ready`], in the order in which they send.
     ready: VecDeque<String>,
+    /// The keys in [`Phase::Waiting`], each with the time of its retry.
     waiting: BTreeSet<(Duration, String)>,
+    /// The keys in [`Phase::Refill`].
     refill: VecDeque<String>,
+    /// The number of messages that are sent and not confirmed.
     in_flight: usize,
-    held: usize,
+    /// The number of messages in memory, over all keys.
+    in_memory: usize,
     /// The keys that lagged in the cursor from which this relay started.
     lagging_at_start: BTreeSet<String>,
     /// When the last message was parked, and how many have been parked since a broker queue became full.
@@ -140,6 +147,7 @@ impl KeyQueues {
     /// The delivery progress, given that the log was read up to `read_upto`.
     pub(crate) fn reached(&self, read_upto: EventId) -> DeliveryProgress {
         let mut upto = read_upto;
+        // The lagging keys, each with its first undelivered event. They are listed in the cursor, so that they need not hold it back.
         let mut held = Vec::new();
         for (key, key_queue) in &self.key_queues {
             let first =
@@ -151,10 +159,11 @@ impl KeyQueues {
             }
         }
         let tried = upto;
+        // A cursor lists only so many keys. It must stay before the first message of those that it cannot list.
         if held.len() > KEYS_NAMED_MAX {
             held.sort_by_key(|held| held.first);
             let unnamed = held.split_off(KEYS_NAMED_MAX);
-            upto = unnamed.first().map_or(upto, |first| upto.min(first.first.previous()));
+            upto = unnamed.first().map_or(upto, |oldest| upto.min(oldest.first.previous()));
         }
         DeliveryProgress { tried, cursor: RelayCursor { upto, held } }
     }
@@ -163,8 +172,8 @@ impl KeyQueues {
     pub(crate) fn depth(&self, now_ms: u64) -> Depth {
         let heads = self.key_queues.values().filter_map(|key_queue| key_queue.queue.front());
         let oldest = heads.map(|head| head.occurred_at_ms).min();
-
-        Depth { depth: self.held as u64, oldest_ms: oldest.map_or(0, |oldest| now_ms.saturating_sub(oldest)) }
+        let oldest_ms = oldest.map_or(0, |oldest| now_ms.saturating_sub(oldest));
+        Depth { depth: self.in_memory as u64, oldest_ms }
     }
 
     /// Whether messages of this key are pending.
@@ -183,7 +192,7 @@ impl KeyQueues {
 
     /// Whether another page may be read.
     pub(crate) fn has_capacity(&self) -> bool {
-        self.held < HELD_MAX && self.waiting.len() < WAITING_MAX
+        self.in_memory < HELD_MAX && self.waiting.len() < WAITING_MAX
     }
 
     /// Adds a page, in the order of the ids.
@@ -202,7 +211,7 @@ impl KeyQueues {
                 continue;
             }
             key_queue.queue.push_back(message);
-            self.held += 1;
+            self.in_memory += 1;
         }
     }
 
@@ -226,7 +235,7 @@ impl KeyQueues {
             key_queue.last_delivered = last_delivered.id;
         }
         self.in_flight -= 1;
-        self.held -= 1;
+        self.in_memory -= 1;
         if !key_queue.queue.is_empty() {
             key_queue.phase = Phase::Ready;
             self.ready.push_back(key.to_owned());
@@ -247,14 +256,16 @@ impl KeyQueues {
         let key_queue = self.key_queues.get_mut(key)?;
         if parked > 0 || key_queue.queue.front()?.attempts >= PARK_AFTER - 1 {
             self.full = Some((now, parked + 1));
+            // A parked message leaves its queue in the same way as a delivered one.
             self.confirmed(key);
             return None;
         }
-        let behind = key_queue.queue.len().saturating_sub(1);
+        // Only the head stays in memory while the key waits. The messages behind it are read again later.
+        let dropped = key_queue.queue.len().saturating_sub(1);
         key_queue.queue.truncate(1);
-        key_queue.has_skipped |= behind > 0;
+        key_queue.has_skipped |= dropped > 0;
         key_queue.is_lagging = true;
-        self.held -= behind;
+        self.in_memory -= dropped;
         self.in_flight -= 1;
         let head = key_queue.queue.front_mut()?;
         head.attempts = head.attempts.saturating_add(1);
@@ -297,7 +308,7 @@ impl KeyQueues {
             self.key_queues.remove(key);
             return;
         }
-        self.held += rows.len();
+        self.in_memory += rows.len();
         key_queue.queue = rows.into();
         key_queue.phase = Phase::Ready;
         self.ready.push_back(key.to_owned());
@@ -348,7 +359,7 @@ mod tests {
         key_queues.confirmed("a");
         assert_eq!(send_all(&mut key_queues), [of("a", 2)]);
         key_queues.confirmed("a");
-        assert_eq!((key_queues.in_flight, key_queues.key_queues.len(), key_queues.held), (0, 0, 0));
+        assert_eq!((key_queues.in_flight, key_queues.key_queues.len(), key_queues.in_memory), (0, 0, 0));
     }
 
     #[test]
@@ -450,7 +461,7 @@ mod tests {
         send_all(&mut key_queues);
         key_queues.failed("a", START);
         key_queues.add_page((1..10_000).map(|n| message("a", n)).collect());
-        assert_eq!(key_queues.held, 1);
+        assert_eq!(key_queues.in_memory, 1);
         key_queues.wake(BACKOFF_MAX);
         send_all(&mut key_queues);
         key_queues.confirmed("a");
@@ -458,6 +469,6 @@ mod tests {
         key_queues.refill("a", (1..=REFILL_ROWS as u64).map(|n| message("a", n)).collect());
         // The outbox may have more messages of this key, so a later one is skipped to keep the order.
         key_queues.add_page(vec![message("a", 10_000)]);
-        assert_eq!(key_queues.held, REFILL_ROWS);
+        assert_eq!(key_queues.in_memory, REFILL_ROWS);
     }
 }

@@ -1,7 +1,7 @@
-//! The leader's loop that ends automatic maintenance. During maintenance, runners may stay out of contact
-//! with the nodes for longer than usual. A node turns it on before a planned stop, and the leader turns it
-//! off once a quorum of nodes is present and not about to stop (rule P13 in docs/protocol.md). The state
-//! machine ensures that this never ends maintenance that a person turned on.
+//! The leader's loop that ends automatic maintenance. During maintenance, runners may stay out of contact with the nodes for longer than
+//! usual. Maintenance is automatic if a node turned it on before a planned stop. The leader turns it off once a quorum of nodes is present
+//! and not about to stop (rule P13 in docs/protocol.md). The state machine ensures that this loop never ends maintenance that a person
+//! turned on.
 
 use std::time::Duration;
 
@@ -27,12 +27,12 @@ pub(crate) async fn run(term: Term, stop: CancellationToken) {
             () = stop.cancelled() => return,
             () = tokio::time::sleep(CHECK_INTERVAL) => {}
         }
-        // The order of these checks matters. A node that turns maintenance on after the first check is either
-        // seen as stopping by the second, or commits its entry after ours and then verifies that maintenance
-        // stays on.
+        // The order of these checks matters, because a node may turn maintenance on after the first. Then either the second check sees
+        // that the node is stopping, or the node commits its entry after ours and verifies that maintenance stays on.
         if !term.raft.read(is_automatic) || !term.raft.presence().await.keeps_quorum() {
             continue;
         }
+        // A length of zero ends the maintenance.
         match term.propose(Command::SetMaintenance(SetMaintenance { for_ms: 0 })).await {
             Ok(applied) => tracing::info!(reply = ?applied.reply.into_result(), "automatic maintenance ends"),
             Err(error) => {

@@ -2,8 +2,8 @@
 //! a *slot*. A *network* is one IPv4 address or one IPv6 /64 prefix.
 //!
 //! A new connection is never refused. If all slots are taken, the limiter evicts the longest idle connection
-//! of the network that holds the most slots. *Known* networks, from which a peer has recently authenticated,
-//! have a separate pool of slots, so a flood from elsewhere cannot evict their connections.
+//! of the network that holds the most slots. A network is *known* if a peer has recently authenticated from it.
+//! Known networks have a separate pool of slots, so a flood from elsewhere cannot evict their connections.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,8 +30,8 @@ struct Slots {
     /// A logical clock that ticks at every arrival and activity.
     clock: u64,
     known: KnownNetworks,
-    of_known: SlotPool,
-    of_others: SlotPool,
+    known_pool: SlotPool,
+    other_pool: SlotPool,
 }
 
 /// The known networks. When `recent` is full it replaces `earlier`, which bounds the memory used.
@@ -48,10 +48,12 @@ struct SlotPool {
     networks: BTreeMap<IpAddr, BTreeMap<u64, Occupant>>,
 }
 
+/// The pool's record of a connection that holds a slot.
 #[derive(Debug)]
 struct Occupant {
     /// The logical time of the connection's last activity, or of its arrival.
     last_active: u64,
+    /// Cancelled to evict the connection.
     evicted: CancellationToken,
 }
 
@@ -60,7 +62,9 @@ struct Occupant {
 pub(crate) struct PreauthSlot {
     preauth: PreauthLimiter,
     network: IpAddr,
+    /// Whether the network was known at arrival. This tells which pool the slot is in.
     is_known: bool,
+    /// The logical time of arrival, which is the connection's key in its pool.
     arrival: u64,
     evicted: CancellationToken,
 }
@@ -98,7 +102,7 @@ impl Slots {
     }
 
     fn pool(&mut self, is_known: bool) -> &mut SlotPool {
-        if is_known { &mut self.of_known } else { &mut self.of_others }
+        if is_known { &mut self.known_pool } else { &mut self.other_pool }
     }
 }
 
@@ -125,11 +129,12 @@ impl SlotPool {
         let longest_idle = |occupants: &BTreeMap<u64, Occupant>| {
             occupants.iter().map(|(arrival, occupant)| (occupant.last_active, *arrival)).min().map(Reverse)
         };
-        let fullest = self
+        // The maximum is the network with the most slots. A tie goes to the one whose connection has been idle longest.
+        let ranked = self
             .networks
             .iter()
             .map(|(network, occupants)| (occupants.len(), longest_idle(occupants), *network));
-        if let Some((_, Some(Reverse((_, arrival))), network)) = fullest.max()
+        if let Some((_, Some(Reverse((_, arrival))), network)) = ranked.max()
             && let Some(occupant) = self.remove(network, arrival)
         {
             occupant.evicted.cancel();
@@ -237,7 +242,7 @@ mod tests {
         assert_eq!((still_open(&flood).len(), still_open(&more).len()), (0, CAPACITY));
         drop((flood, known, more));
         let slots = preauth.slots();
-        assert_eq!((slots.of_known.len(), slots.of_others.len()), (0, 0));
+        assert_eq!((slots.known_pool.len(), slots.other_pool.len()), (0, 0));
     }
 
     #[test]

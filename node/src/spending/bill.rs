@@ -1,5 +1,5 @@
-//! Computes the *bill*: the recorded token usage and cost (*charges*), summed by the columns that the caller
-//! asks for.
+//! Computes the *bill*, which sums the charges by the columns that the caller asks for. A *charge* is a record of one day's token usage
+//! and cost. To save space, a project's old charges are merged into one whose day is 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,6 +12,7 @@ use crate::convert::{self, id};
 /// The most lines in one response.
 const LINES_MAX: usize = 20_000;
 
+/// Returns the function that reads a charge's value for the column `name`.
 fn column(name: &str) -> Result<fn(&Charge) -> String, Rejected> {
     Ok(match name {
         "project" => |charge| charge.project.clone(),
@@ -39,7 +40,9 @@ fn unknown_column_error() -> Rejected {
 #[derive(Debug)]
 pub(crate) struct BillInput {
     bill: Bill,
+    /// The projects that the caller may see.
     projects: BTreeSet<String>,
+    /// Whether the requested span begins among days whose charges were merged.
     incomplete: bool,
 }
 
@@ -50,9 +53,10 @@ pub(crate) fn extract(
     is_visible: impl Fn(&str) -> bool,
 ) -> BillInput {
     let days = request.since_unix_ms / DAY_MS..request.until_unix_ms.unwrap_or(u64::MAX).div_ceil(DAY_MS);
-    let mut kept = spending::charges(state).map(|charge| charge.day);
+    // The oldest day comes first, so merged charges are at the front.
+    let mut kept_days = spending::charges(state).map(|charge| charge.day);
     let incomplete =
-        kept.next() == Some(0) && kept.find(|day| *day > 0).is_none_or(|first| days.start <= first);
+        kept_days.next() == Some(0) && kept_days.find(|day| *day > 0).is_none_or(|first| days.start <= first);
     let projects = state.billed_tokens().map(|(project, _)| project).filter(|project| is_visible(project));
     BillInput { bill: Bill::of(state, days), projects: projects.map(str::to_owned).collect(), incomplete }
 }
@@ -74,12 +78,13 @@ pub(crate) fn summarize(
             "make --until later than --since",
         ));
     }
+    // Each line has three sums: all usage, the part that is only estimated, and the part whose model has no price.
     let (mut sums, mut unpriced) = (BTreeMap::<_, [Usage; 3]>::new(), BTreeSet::new());
     for charge in bill.charges().filter(|charge| projects.contains(&charge.project)) {
         let group: Vec<_> = columns.iter().map(|column| column(charge)).collect();
         let sum = sums.entry((charge.item.subscription, group)).or_default();
-        for (sum, counts) in sum.iter_mut().zip([true, charge.item.estimated, charge.item.unpriced]) {
-            if counts {
+        for (sum, applies) in sum.iter_mut().zip([true, charge.item.estimated, charge.item.unpriced]) {
+            if applies {
                 *sum = sum.plus(charge.usage);
             }
         }
@@ -115,10 +120,11 @@ pub(crate) fn counters(state: &State) -> BTreeMap<(&'static str, &str), u64> {
         add(("global", ""), tokens);
         add(("project", project), tokens);
     }
-    let present = state
+    // A meter holds the usage of one start of a session's runner.
+    let current_meters = state
         .sessions()
         .filter_map(|session| spending::meter(state, session.id, session.owner(state)?.epoch?));
-    for meter in present.filter(|meter| meter.is_live(state)) {
+    for meter in current_meters.filter(|meter| meter.is_live(state)) {
         let Some(runner) = &meter.runner else { continue };
         meter.readings.iter().for_each(|reading| add(("runner", runner.as_str()), reading.usage.tokens()));
     }

@@ -15,10 +15,12 @@ const DOLLARS_MAX: f64 = 1_000_000.0;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct File {
+    /// The date of the list, such as `2026-01-31`.
     date: String,
     models: BTreeMap<String, Dollars>,
 }
 
+/// The prices of one model, in dollars per million tokens.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Dollars {
@@ -26,6 +28,7 @@ struct Dollars {
     output: f64,
     cache_read: Option<f64>,
     cache_write: Option<f64>,
+    /// The price of writing to the cache that lasts an hour.
     cache_write_1h: Option<f64>,
 }
 
@@ -34,6 +37,7 @@ pub(crate) fn text(state: &State) -> String {
     spending::prices(state).unwrap_or(BUILT_IN).to_owned()
 }
 
+/// Identifies a price list by the hash of its text.
 pub(crate) fn version(text: &str) -> Bytes {
     Bytes::copy_from_slice(&canonical::hash(&text))
 }
@@ -54,17 +58,17 @@ fn read(text: &str) -> Result<PriceList, String> {
     let date: jiff::civil::Date = file.date.parse().map_err(|_| format!("{:?} is no date", file.date))?;
     let mut models = BTreeMap::new();
     for (name, price) in file.models {
-        let micro = |dollars: f64| match (0.0..=DOLLARS_MAX).contains(&dollars) {
+        let to_micro = |dollars: f64| match (0.0..=DOLLARS_MAX).contains(&dollars) {
             true => Ok((dollars * 1e6).round() as u64),
             false => Err(format!("{dollars} for {name:?} is not between 0 and {DOLLARS_MAX}")),
         };
         let cache_write = price.cache_write.unwrap_or(price.input);
         let price = Price {
-            input: micro(price.input)?,
-            output: micro(price.output)?,
-            cache_read: micro(price.cache_read.unwrap_or(price.input))?,
-            cache_write: micro(cache_write)?,
-            cache_write_1h: micro(price.cache_write_1h.unwrap_or(cache_write))?,
+            input: to_micro(price.input)?,
+            output: to_micro(price.output)?,
+            cache_read: to_micro(price.cache_read.unwrap_or(price.input))?,
+            cache_write: to_micro(cache_write)?,
+            cache_write_1h: to_micro(price.cache_write_1h.unwrap_or(cache_write))?,
         };
         models.insert(name, price);
     }

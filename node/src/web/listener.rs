@@ -1,4 +1,4 @@
-//! Listens on the port for browsers, which the section `web` of the configuration opens. The port uses the operator's own TLS
+//! Listens on the port for browsers, if the configuration's `web` section asks for one. The port uses the operator's own TLS
 //! certificate, or plain HTTP behind a reverse proxy.
 
 use std::convert::Infallible;
@@ -23,6 +23,7 @@ use crate::listen::{self, Port};
 use crate::program::exit::{Code, Failure};
 use crate::server::tasks::{TaskKind, Tasks};
 
+/// How error messages name this port and its setting.
 const PORT: Port = Port { name: "web", flag: "STRATAVORE_WEB__LISTEN", key: "web.listen" };
 
 /// How often the certificate files are read again. A tool such as certbot replaces them every few weeks without notifying the node.
@@ -31,11 +32,13 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) struct Listener {
     socket: TcpListener,
     address: SocketAddr,
+    /// The site's URL as browsers write it in the `Origin` header.
     origin: String,
     tls: Option<Tls>,
 }
 
 struct Tls {
+    /// The paths of the certificate and of its key.
     files: (PathBuf, PathBuf),
     config: Arc<ServerConfig>,
     read_at: Instant,
@@ -57,6 +60,7 @@ fn load(certificate: &Path, key: &Path) -> Result<Arc<ServerConfig>, String> {
 }
 
 impl Tls {
+    /// Returns an acceptor with the current certificate. It reloads the files first if that is due.
     fn current(&mut self) -> TlsAcceptor {
         if self.read_at.elapsed() >= RELOAD_INTERVAL {
             self.read_at = Instant::now();
@@ -90,7 +94,7 @@ impl Listener {
         Ok(Some(Self { socket: listen::tcp(PORT, address)?, address, origin, tls }))
     }
 
-    /// Accepts connections until `tasks` is cancelled. `answers` serves the pages behind the links in notifications.
+    /// Accepts connections until `tasks` is cancelled. `answers` serves the pages that the links in notifications lead to.
     pub(crate) async fn run(
         mut self,
         web: Web,
@@ -99,6 +103,7 @@ impl Listener {
     ) -> Result<(), Infallible> {
         let web =
             Web { site: Some(Arc::new(Site { origin: self.origin, listen: self.address, answers })), ..web };
+        // The limiter bounds the connections that have not authenticated yet. Each holds a slot, and may be evicted from it.
         let preauth = PreauthLimiter::new(HANDSHAKES_MAX);
         while let Some(accepted) = tasks.token().run_until_cancelled(self.socket.accept()).await {
             let Ok((tcp, address)) = accepted
@@ -109,6 +114,7 @@ impl Listener {
             };
             tcp.set_nodelay(true).ok();
             let slot = preauth.enter(address.ip());
+            // This port asks for no client certificate, so `serve` always gets `None` for the certified peer.
             match self.tls.as_mut().map(Tls::current) {
                 Some(tls) => {
                     tasks.spawn_infallible(TaskKind::Handshake, handshake(web.clone(), tls, tcp, slot))

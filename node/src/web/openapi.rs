@@ -11,6 +11,7 @@ use super::json::fields;
 use super::reply::JSON;
 use super::routes::{ROUTES, RPCS, placeholder};
 
+/// The name of the response's message type completes this sentence.
 const STREAM_DESCRIPTION: &str =
     "Server-sent events, or a WebSocket after an upgrade. The data of each message is a";
 
@@ -57,6 +58,7 @@ fn object_of_strings(names: &[&str]) -> Value {
 
 impl Document {
     fn build(mut self) -> Value {
+        // `template` is a path with `{placeholders}`. `aliases` gives other names to fields of the request.
         for (verb, template, rpc, aliases) in ROUTES {
             if let Some(rpc) = RPCS.get(*rpc) {
                 let id = format!(
@@ -67,9 +69,11 @@ impl Document {
                 self.operation(verb, template, rpc, aliases, &id);
             }
         }
+        // Every RPC is also available as `POST rpc/NAME`.
         for (name, rpc) in RPCS.iter() {
             self.operation("POST", &format!("rpc/{name}"), rpc, &[], name);
         }
+        // `whoami` is not an RPC, so it is described by hand.
         let roles = json!({"type": "object", "description": "As the message Roles."});
         let mut caller = object_of_strings(&["name", "through", "device", "version", "page"]);
         caller["properties"]["roles"] = roles;
@@ -103,6 +107,7 @@ impl Document {
         })
     }
 
+    /// Adds the operation for one route to `paths`.
     fn operation(
         &mut self,
         verb: &str,
@@ -119,10 +124,10 @@ impl Document {
             false => json!({"description": rpc.output().name(), "content": content(&response)}),
         };
         let in_path: Vec<_> = template.split('/').filter_map(placeholder).collect();
-        let text = json!({"type": "string", "minLength": 1});
+        let path_schema = json!({"type": "string", "minLength": 1});
         let mut parameters: Vec<_> = in_path
             .iter()
-            .map(|name| json!({"name": name, "in": "path", "required": true, "schema": text}))
+            .map(|name| json!({"name": name, "in": "path", "required": true, "schema": path_schema}))
             .collect();
         let mut operation = json!({
             "operationId": id,
@@ -130,14 +135,15 @@ impl Document {
             "tags": [rpc.parent_service().name()],
             "responses": {"200": success, "default": error_response()},
         });
-        let mut names: Vec<_> = aliases.iter().map(|(alias, _)| (*alias).to_owned()).collect();
+        let mut query_names: Vec<_> = aliases.iter().map(|(alias, _)| (*alias).to_owned()).collect();
         if matches!(verb, "GET" | "DELETE") {
-            names.extend(query_parameter_names(&request));
+            query_names.extend(query_parameter_names(&request));
         } else {
             operation["requestBody"] = json!({"content": content(&self.message(&request))});
         }
+        // `fields` resolves a parameter's name to the request field that it sets. A field that the path sets is no query parameter.
         let path_fields: Vec<_> = in_path.iter().filter_map(|name| fields(&request, aliases, name)).collect();
-        for name in names {
+        for name in query_names {
             let field_path =
                 fields(&request, aliases, &name).filter(|field_path| !path_fields.contains(field_path));
             if let Some(field) = field_path.as_ref().and_then(|field_path| field_path.last()) {
@@ -149,6 +155,7 @@ impl Document {
         path[verb.to_lowercase()] = with_description(operation, comment(&rpc.parent_file(), rpc.path()));
     }
 
+    /// Adds a message's schema to `schemas` unless it is there, and returns a reference to it.
     fn message(&mut self, descriptor: &MessageDescriptor) -> Value {
         let name = descriptor.full_name().trim_start_matches("stratavore.v1.");
         if !self.schemas.contains_key(name) {
@@ -170,6 +177,7 @@ impl Document {
         reference(name)
     }
 
+    /// Returns the schema of a field, with the field's comment as its description.
     fn field(&mut self, field: &FieldDescriptor) -> Value {
         let schema = match field.kind() {
             Kind::Message(entry) if field.is_map() => {

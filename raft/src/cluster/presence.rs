@@ -18,7 +18,7 @@ pub struct Presence {
     pub voters: usize,
     /// Voters that respond.
     pub present: usize,
-    /// Voters that respond and were not told to stop.
+    /// Voters that respond and are not shutting down.
     pub staying: usize,
 }
 
@@ -45,16 +45,16 @@ impl Handle {
 
     /// Asks every other voter; one that does not answer within a second counts as gone.
     pub async fn presence(&self) -> Presence {
-        let (me, view) = (self.core().id(), self.membership());
-        let voters: Vec<NodeId> = view.voters().collect();
+        let (me, membership) = (self.core().id(), self.membership());
+        let voters: Vec<NodeId> = membership.voters().collect();
         let others = voters.iter().copied().filter(|voter| *voter != me);
         let answers = join_all(others.map(|voter| self.peer_status(voter))).await;
         let mut presence = Presence { voters: voters.len(), present: 0, staying: 0 };
         if voters.contains(&me) {
-            presence.count(self.core().is_leaving());
+            presence.add_present(self.core().is_leaving());
         }
         for status in answers.into_iter().flatten() {
-            presence.count(status.leaving);
+            presence.add_present(status.leaving);
         }
         presence
     }
@@ -76,7 +76,7 @@ impl Handle {
 }
 
 impl Presence {
-    const fn count(&mut self, leaving: bool) {
+    const fn add_present(&mut self, leaving: bool) {
         self.present += 1;
         if !leaving {
             self.staying += 1;

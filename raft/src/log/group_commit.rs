@@ -1,5 +1,5 @@
 //! The thread that syncs the Raft log to disk. All writes since the last sync share the next one (group commit). After each sync, the
-//! thread advances the high-water mark, the separate record of how far the log is durable.
+//! thread advances the high-water mark. That is a record, kept apart from the log, of how far the log is durable.
 
 use std::io;
 use std::sync::Arc;
@@ -34,6 +34,7 @@ pub(crate) enum Waiter {
 
 /// A write that has reached the database and waits for the next sync.
 pub(crate) struct Job {
+    /// The changes to the high-water mark that are made once the write is synced.
     pub(crate) mark_updates: Vec<MarkUpdate>,
     pub(crate) waiter: Waiter,
 }
@@ -88,9 +89,11 @@ impl Drop for CommitThread {
 struct Worker {
     db: Arc<DB>,
     mark: MarkKeeper,
+    /// The metrics.
     counters: Arc<Counters>,
+    /// Where a failure of the storage is reported.
     fatal: Fatal,
-    /// A failed sync is never retried: the kernel may have dropped the pages it could not write.
+    /// The error of the sync that failed, if any. A failed sync is never retried: the kernel may have dropped the pages it could not write.
     failed: Option<(io::ErrorKind, String)>,
 }
 
@@ -107,9 +110,11 @@ impl Worker {
     fn sync(&mut self, batch: &mut Vec<Job>) {
         if self.failed.is_none() {
             let started = Instant::now();
+            // The `sync_point` calls are hooks for tests, and do nothing otherwise.
             sync_point::before_log_sync(self.db.path());
             sync_point::reached();
-            if let Err(error) = self.db.flush_wal(true).map_err(to_io) {
+            let sync_to_disk = true;
+            if let Err(error) = self.db.flush_wal(sync_to_disk).map_err(to_io) {
                 self.fatal.storage("syncing the log", &error);
                 self.failed = Some((error.kind(), error.to_string()));
             }

@@ -36,6 +36,7 @@ use crate::types::TypeConfig;
 pub struct RaftServer {
     raft: Raft,
     core: Core,
+    /// The ids of this cluster and this node.
     identity: Identity,
     /// A weak reference, so that a peer's open connection does not keep the databases open.
     store: WeakStateStore,
@@ -98,7 +99,7 @@ impl RaftServer {
 
     /// Refuses a snapshot while committed entries wait to be applied, because openraft can panic if it installs one then. Call this after
     /// `installing` is set, so that no new entries arrive afterwards.
-    async fn check_idle(&self) -> Result<(), Status> {
+    async fn check_all_applied(&self) -> Result<(), Status> {
         // openraft handles messages in order, so this result reflects every append that it accepted earlier.
         let committed =
             self.raft.with_raft_state(|state| state.local_committed().copied()).await.map_err(stopped)?;
@@ -141,6 +142,7 @@ impl RaftService for RaftServer {
     type ForwardStream = ForwardStream;
     type PullSnapshotStream = PullStream;
 
+    /// Serves the proposals and read requests that another node passes on to the leader.
     async fn forward(
         &self,
         request: Request<Streaming<pb::ForwardRequest>>,
@@ -153,6 +155,7 @@ impl RaftService for RaftServer {
         Ok(Response::new(ReceiverStream::new(receiver)))
     }
 
+    /// Reports this node's applied log index, whether it may lead, and whether it is shutting down.
     async fn standing(
         &self,
         request: Request<pb::StandingRequest>,
@@ -163,6 +166,7 @@ impl RaftService for RaftServer {
         Ok(Response::new(pb::StandingResponse { may_lead, applied, leaving }))
     }
 
+    /// Reports the hash of this node's state at a log index, so that nodes can compare their states.
     async fn digest(
         &self,
         request: Request<pb::DigestRequest>,
@@ -172,6 +176,7 @@ impl RaftService for RaftServer {
         Ok(Response::new(digests::probe(&store, request.get_ref().index).to_pb()))
     }
 
+    /// Sends a snapshot of this node's state to a peer that asks for one.
     async fn pull_snapshot(
         &self,
         request: Request<pb::PullSnapshotRequest>,
@@ -226,6 +231,7 @@ impl RaftService for RaftServer {
         Ok(Response::new(pb::PreVoteResponse { response: Some(wire::vote_response_to_pb(&response)) }))
     }
 
+    /// Receives a snapshot from the leader, and installs it.
     async fn snapshot(
         &self,
         request: Request<Streaming<pb::SnapshotRequest>>,
@@ -235,7 +241,7 @@ impl RaftService for RaftServer {
             return Err(Status::unavailable("busy: another snapshot is being installed"));
         }
         let _installing = InstallingGuard(self.installing.clone());
-        self.check_idle().await?;
+        self.check_all_applied().await?;
         let store = self.store.upgrade().ok_or_else(|| stopped("it is closing"))?;
         let received = snapshot_stream::receive(&store, request.into_inner()).await?;
         let snapshot =

@@ -1,8 +1,8 @@
 //! Compares the states of the nodes by their digests, which are hashes over all rows (rule P24 in docs/protocol.md). Digests are
 //! comparable only at the same log index, so each node remembers its digests at some recent indexes.
 //!
-//! A node that differs from a majority of the voters is quarantined by the caller: it serves nothing until it has copied another node's
-//! state.
+//! The caller quarantines a node that differs from a majority of the voters. Such a node serves nothing until it has copied another
+//! node's state.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -28,6 +28,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) type Digest = [u8; 32];
 
+/// Whether nodes record their digest at this log index.
 pub(crate) fn is_recorded(index: u64) -> bool {
     index.is_multiple_of(RECORD_EVERY)
 }
@@ -71,6 +72,7 @@ impl Digests {
 /// A node's answer to a request for its digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct DigestProbe {
+    /// The last log index that the node has applied.
     applied: u64,
     /// The newest index for which the node has recorded a digest.
     recorded: u64,
@@ -78,7 +80,7 @@ pub(crate) struct DigestProbe {
     digest: Option<Digest>,
 }
 
-/// Answers a request for the digest at `index`. An `index` of 0 asks only for this node's positions.
+/// Answers a request for the digest at `index`. An `index` of 0 asks for no digest, only for the applied and recorded indexes.
 pub(crate) fn probe(store: &StateStore, index: u64) -> DigestProbe {
     let (applied, current) = {
         let image = store.image();
@@ -132,10 +134,11 @@ fn evaluate(
         *counts.entry(digest).or_default() += 1;
     }
     let majority = counts.iter().find(|(_, count)| **count > voters.len() / 2).map(|(digest, _)| *digest);
+    // The nodes whose digest equals the majority's if `same`, or else differs from it. There are none without a majority.
     let nodes_matching = |same: bool| {
         let wanted = majority;
         answered()
-            .filter(move |(_, digest)| wanted.is_some_and(|m| (m == *digest) == same))
+            .filter(move |(_, digest)| wanted.is_some_and(|wanted| (wanted == *digest) == same))
             .map(|(node, _)| node)
     };
     let distinct: BTreeSet<Digest> = answered().map(|(_, digest)| digest).collect();
@@ -176,13 +179,15 @@ impl Handle {
     /// Compares this node's state with those of its peers. Any node may call this. If the node finds itself in `differ`, it must
     /// quarantine itself and call [`Self::rebuild_state_from`] with a node from `agree`.
     pub async fn compare_digests(&self) -> DigestReport {
-        let view = self.membership();
+        let membership = self.membership();
         let me = self.core().id();
-        let voters: BTreeSet<NodeId> = view.voters().collect();
-        let peers: Vec<NodeId> = view.members.iter().map(|m| m.node).filter(|node| *node != me).collect();
+        let voters: BTreeSet<NodeId> = membership.voters().collect();
+        let peers: Vec<NodeId> =
+            membership.members.iter().map(|member| member.node).filter(|node| *node != me).collect();
+        // The first round, with index 0, asks how far each node is. The second asks for the digests at a common index.
         let mut probes: BTreeMap<NodeId, DigestProbe> = self.ask_digests(&peers, 0).await;
         probes.insert(me, probe(&self.shared.state, 0));
-        let index = common_index(&probes, view.members.len());
+        let index = common_index(&probes, membership.members.len());
         let mut answers: BTreeMap<NodeId, Option<Digest>> = peers.iter().map(|peer| (*peer, None)).collect();
         if index > 0 {
             let found = self.ask_digests(&peers, index).await;

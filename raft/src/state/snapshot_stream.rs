@@ -36,6 +36,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// Chunks read ahead of the network: a few megabytes per transfer.
 const CHUNKS_BUFFERED: usize = 4;
 
+/// The tables of a snapshot, each with the name of its RocksDB column family.
 const TABLES: [(pb::SnapshotTable, &str); 2] =
     [(pb::SnapshotTable::Rows, ROWS), (pb::SnapshotTable::Events, EVENTS)];
 
@@ -100,17 +101,18 @@ pub(crate) fn read_parts(
         last: meta.last_log_id.as_ref().map(log_id_to_pb),
         membership: Some(stored_membership_to_pb(&meta.last_membership)),
         row_format: FORMAT,
+        // `put` converts to the protobuf form, and `Field::take` converts back.
         trimmed_upto: store.trimmed_upto()?.put(),
         digest: store.digest()?.map(|digest| bytes::Bytes::copy_from_slice(&digest)),
     }))?;
     let mut row_checksum = RowChecksum::default();
     let mut chunk = pb::SnapshotChunk::default();
-    let mut bytes = 0;
+    let mut chunk_bytes = 0;
     let db = store.db()?;
     for (table, name) in TABLES {
         for item in db.iterator_cf(family(db, name)?, IteratorMode::Start) {
             let (key, value) = item.map_err(to_io)?;
-            bytes += key.len() + value.len();
+            chunk_bytes += key.len() + value.len();
             let row = pb::SnapshotRow {
                 table: table as i32,
                 key: key.into_vec().into(),
@@ -118,9 +120,9 @@ pub(crate) fn read_parts(
             };
             row_checksum.add(&row);
             chunk.rows.push(row);
-            if bytes >= CHUNK_BYTES {
+            if chunk_bytes >= CHUNK_BYTES {
                 push(Part::Chunk(std::mem::take(&mut chunk)))?;
-                bytes = 0;
+                chunk_bytes = 0;
             }
         }
     }
@@ -148,7 +150,7 @@ pub(crate) async fn receive(
     let mut writer = Writer::begin(store.layout(), store.identity(), header)?;
     loop {
         match next(&mut parts).await? {
-            Some(Part::Chunk(chunk)) => writer = writer.chunk(chunk).await?,
+            Some(Part::Chunk(chunk)) => writer = writer.write_on_thread(chunk).await?,
             Some(Part::Trailer(trailer)) => return writer.finish(trailer).await,
             Some(Part::Header(_)) => return Err(Status::invalid_argument("a second snapshot header")),
             None => return Err(Status::invalid_argument("the snapshot broke off before its trailer")),
@@ -181,7 +183,9 @@ pub(crate) struct Writer {
 pub(crate) struct DecodedHeader {
     vote: Vote,
     meta: SnapshotMeta,
+    /// The last log entry that the snapshot includes.
     last: LogId,
+    /// The newest event that retention has deleted from the event log.
     trimmed_upto: Option<EventId>,
     digest: Option<bytes::Bytes>,
 }
@@ -233,7 +237,8 @@ impl Writer {
         if path.exists() {
             std::fs::remove_dir_all(&path).map_err(internal_error)?;
         }
-        let db = StateDb::open(&path, true).map_err(internal_error)?;
+        let create = true;
+        let db = StateDb::open(&path, create).map_err(internal_error)?;
         let dir: SnapshotData = Arc::new(SnapshotDir::temporary(path));
         let write = || -> io::Result<()> {
             let raw = db.db()?;
@@ -250,7 +255,8 @@ impl Writer {
         Ok(Self { digest, vote, meta, db, dir, row_checksum: RowChecksum::default() })
     }
 
-    async fn chunk(self, chunk: pb::SnapshotChunk) -> Result<Self, Status> {
+    /// Runs [`Self::write`] on a thread that may block.
+    async fn write_on_thread(self, chunk: pb::SnapshotChunk) -> Result<Self, Status> {
         blocking(move || {
             let mut this = self;
             this.write(&chunk)?;
@@ -272,6 +278,7 @@ impl Writer {
         db.write(batch).map_err(to_io)
     }
 
+    /// Runs [`Self::close`] on a thread that may block.
     async fn finish(self, trailer: pb::SnapshotTrailer) -> Result<Received, Status> {
         blocking(move || self.close(&trailer)).await
     }
@@ -288,7 +295,8 @@ impl Writer {
         {
             return Err(wrong("the snapshot's rows do not have its digest: the sender's state was altered"));
         }
-        self.db.db()?.flush_wal(true).map_err(to_io)?;
+        let sync_to_disk = true;
+        self.db.db()?.flush_wal(sync_to_disk).map_err(to_io)?;
         drop(self.db);
         Ok(Received { vote: self.vote, meta: self.meta, snapshot: self.dir })
     }

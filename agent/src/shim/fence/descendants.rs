@@ -1,5 +1,5 @@
 //! Finds every descendant of a process through /proc. If that process is a subreaper, no descendant can escape, because an orphan
-//! becomes its child. So killing what is found and searching again, until nothing is found, kills them all.
+//! becomes its child. A caller can therefore kill them all: it kills what is found, and searches again until nothing is found.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,10 +11,10 @@ use rustix::process::{Pid, Signal, kill_process};
 pub fn descendants(root: i32) -> Vec<i32> {
     if fs::metadata(format!("/proc/{root}/task/{root}/children")).is_ok() {
         let mut found = Vec::new();
-        let mut next = children(root);
-        while let Some(pid) = next.pop() {
+        let mut unvisited = children(root);
+        while let Some(pid) = unvisited.pop() {
             found.push(pid);
-            next.extend(children(pid));
+            unvisited.extend(children(pid));
         }
         return found;
     }
@@ -41,10 +41,10 @@ fn by_scan(root: i32) -> Vec<i32> {
         }
     }
     let mut found = Vec::new();
-    let mut next = by_parent.remove(&root).unwrap_or_default();
-    while let Some(pid) = next.pop() {
+    let mut unvisited = by_parent.remove(&root).unwrap_or_default();
+    while let Some(pid) = unvisited.pop() {
         found.push(pid);
-        next.extend(by_parent.remove(&pid).unwrap_or_default());
+        unvisited.extend(by_parent.remove(&pid).unwrap_or_default());
     }
     found
 }
@@ -67,10 +67,13 @@ pub fn signal_all(pids: &[i32], signal: Signal) {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stat {
     pub name: String,
+    /// The kernel's state letter, such as `R` for running or `Z` for a zombie.
     pub state: char,
+    /// The parent's pid.
     pub parent: i32,
+    /// The id of its Unix session (see `setsid`).
     pub session: i32,
-    /// Since boot, in clock ticks; with the pid it identifies a process uniquely.
+    /// When the process started, in clock ticks since boot. Together with the pid it identifies a process uniquely.
     pub start_ticks: u64,
 }
 

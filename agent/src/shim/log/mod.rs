@@ -1,9 +1,9 @@
 //! The format of a runner's output log. The log is a bounded series of files, called *segments*, each of which is a sequence of frames.
 //!
-//! A frame is `kind u8 | length u24 | dt_ms u32 | payload` (little endian), and holds one read of the program's output. An *offset*
-//! counts the bytes that the program has written since its start, whether they were recorded or not. A segment is named by the offset
-//! of its first output byte, and begins with a `HEAD` frame that holds the wall-clock time from which `dt_ms` counts. Where output was
-//! lost to a full disk, a `GAP` frame holds the number of missing bytes.
+//! A frame is `kind u8 | length u24 | dt_ms u32 | payload` (little endian). Most frames hold one read of the program's output. An
+//! *offset* counts the bytes that the program has written since its start, whether they were recorded or not. A segment is named by the
+//! offset of its first output byte, and begins with a `HEAD` frame that holds the wall-clock time from which `dt_ms` counts. Where output
+//! was lost to a full disk, a `GAP` frame holds the number of missing bytes.
 
 pub mod reader;
 pub mod writer;
@@ -43,8 +43,9 @@ pub mod kind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Header {
     pub kind: u8,
+    /// The length of the payload, in bytes.
     pub length: usize,
-    /// Milliseconds since the segment's wall time.
+    /// Milliseconds since the time in the segment's `HEAD` frame.
     pub dt_ms: u32,
 }
 

@@ -1,4 +1,5 @@
-//! The JSON-RPC transport between `stratavore acp` and the editor: one message per line, on stdin and stdout.
+//! The JSON-RPC transport between `stratavore acp` and the editor: one message per line, on stdin and stdout. ACP is the Agent
+//! Client Protocol, by which an editor drives a coding agent.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -52,8 +53,10 @@ impl Message {
     }
 }
 
+/// Reads the editor's messages from stdin.
 pub(super) struct Input {
     stdin: BufReader<Stdin>,
+    /// The part of the current line that has been read so far.
     line: Vec<u8>,
     /// The current line is too long, so input is discarded up to the next newline.
     skipping: bool,
@@ -69,19 +72,19 @@ impl Input {
         loop {
             let available = self.stdin.fill_buf().await.ok()?;
             let piece = available.split_inclusive(|byte| *byte == b'\n').next()?;
-            let (length, is_end) = (piece.len(), piece.ends_with(b"\n"));
+            let (length, ends_line) = (piece.len(), piece.ends_with(b"\n"));
             if !self.skipping {
                 self.line.extend_from_slice(piece);
             }
             self.stdin.consume(length);
-            self.skipping &= !is_end;
+            self.skipping &= !ends_line;
             if self.line.len() > LINE_BYTES_MAX {
-                (self.line, self.skipping) = (Vec::new(), !is_end);
+                (self.line, self.skipping) = (Vec::new(), !ends_line);
                 return Some(Message::Invalid(
                     Error::invalid_request().data(json!("a line has at most 4 MiB")),
                 ));
             }
-            if is_end {
+            if ends_line {
                 let line = std::mem::take(&mut self.line);
                 if !line.trim_ascii().is_empty() {
                     return Some(Message::read(&line));
@@ -101,7 +104,7 @@ pub(super) struct Editor {
     pub(super) wakeup: Notify,
 }
 
-/// Write errors are ignored: if the editor has exited, stdin ends too, and that stops the server.
+/// Writes one message to stdout. Errors are ignored: if the editor has exited, stdin ends too, and that stops the server.
 fn write(mut message: Value) {
     message["jsonrpc"] = "2.0".into();
     let mut stdout = std::io::stdout().lock();
@@ -142,11 +145,11 @@ impl Editor {
 
     /// Stores a response. It is ignored unless the request is pending and has no response yet.
     pub(super) fn receive_response(&self, id: &Value, result: Value) {
-        if let Some(open) = id
+        if let Some(pending_id) = id
             .as_u64()
             .and_then(|id| self.responses.borrow().get(&id).is_some_and(Option::is_none).then_some(id))
         {
-            self.responses.borrow_mut().insert(open, Some(result));
+            self.responses.borrow_mut().insert(pending_id, Some(result));
             self.wakeup.notify_waiters();
         }
     }

@@ -30,7 +30,7 @@ const ATTACH_OFFSET: u64 = 500;
 const CHUNK_BYTES: u64 = 9_973;
 
 /// The byte of the runner's output at this offset.
-fn byte(offset: u64) -> u8 {
+fn output_byte(offset: u64) -> u8 {
     b'a' + u8::try_from((offset / 7) % 26).unwrap()
 }
 
@@ -38,7 +38,7 @@ fn byte(offset: u64) -> u8 {
 struct FakeTerminalService {
     /// All open requests that the fake node has received.
     opens: Arc<Mutex<Vec<AttachOpen>>>,
-    /// Another user already has the runner's keyboard.
+    /// Whether another user is already the driver: the one viewer who may type.
     has_other_driver: bool,
 }
 
@@ -63,7 +63,7 @@ impl FakeTerminalService {
         let mut at = begin.saturating_sub(if open.from_offset.is_some() { 5 } else { 0 });
         while at < OUTPUT_BYTES {
             let end = (at + CHUNK_BYTES).min(OUTPUT_BYTES);
-            let data: Vec<u8> = (at..end).map(byte).collect();
+            let data: Vec<u8> = (at..end).map(output_byte).collect();
             send(Message::Output(v1::AttachOutput { data: data.into(), offset: at, stderr: false })).await?;
             at = end;
         }
@@ -135,17 +135,18 @@ async fn set_up(has_other_driver: bool) -> Fixture {
 
 /// Reads the stream to its end, cutting the connection at intervals. Returns the bytes that were shown, and the exit status.
 async fn follow(fixture: &Fixture, options: AttachOptions) -> (Vec<u8>, v1::Exit) {
+    // `Progress` tracks how far the output has been shown. `Wire` is the stream, which reopens itself with the request that it is given.
     let mut progress = Progress::new(options);
     let (mut wire, first) = Wire::open(&fixture.client, "attach", progress.open_request(None)).await.unwrap();
     let mut shown = Vec::new();
     let mut cut_at = CUT_AFTER;
-    let mut step = progress.on_message(first);
+    let mut action = progress.on_message(first);
     loop {
         if shown.len() >= cut_at {
             fixture.proxy.cut();
             cut_at += CUT_AFTER;
         }
-        match step {
+        match action {
             AttachAction::Draw { snapshot, .. } => shown.extend_from_slice(&snapshot.data),
             AttachAction::Show { data, lost, .. } => {
                 assert_eq!(lost, 0);
@@ -154,7 +155,7 @@ async fn follow(fixture: &Fixture, options: AttachOptions) -> (Vec<u8>, v1::Exit
             AttachAction::Ended(exit) => return (shown, exit),
             AttachAction::Ready(_) | AttachAction::Ask(_) | AttachAction::Nothing => {}
         }
-        step = match wire.next(&progress.open_request(None)).await {
+        action = match wire.next(&progress.open_request(None)).await {
             Event::Message(message) => progress.on_message(message),
             Event::Lost => AttachAction::Nothing,
             other => panic!("{other:?}"),
@@ -162,24 +163,26 @@ async fn follow(fixture: &Fixture, options: AttachOptions) -> (Vec<u8>, v1::Exit
     }
 }
 
-fn options(raw: bool, from_start: bool) -> AttachOptions {
-    AttachOptions { runner: "r".to_owned(), raw, from_start, ..Default::default() }
+fn options() -> AttachOptions {
+    AttachOptions { runner: "r".to_owned(), raw: false, from_start: false, ..Default::default() }
 }
 
 #[tokio::test]
 async fn no_byte_is_lost_or_repeated_when_the_connection_is_cut() {
-    let fixture = set_up(false).await;
-    let (shown, exit) = follow(&fixture, options(true, true)).await;
+    let has_other_driver = false;
+    let fixture = set_up(has_other_driver).await;
+    let (shown, exit) = follow(&fixture, AttachOptions { raw: true, from_start: true, ..options() }).await;
     assert_eq!(exit.code, Some(3));
     assert_eq!(shown.len() as u64, OUTPUT_BYTES);
-    assert!(shown.iter().enumerate().all(|(at, shown)| *shown == byte(at as u64)));
+    assert!(shown.iter().enumerate().all(|(at, shown)| *shown == output_byte(at as u64)));
     assert!(fixture.opens.lock().unwrap().len() > 2, "it was cut several times");
 }
 
 #[tokio::test]
 async fn a_terminal_gets_one_snapshot_and_then_resumes_from_its_offset() {
-    let fixture = set_up(false).await;
-    let (shown, _) = follow(&fixture, options(false, false)).await;
+    let has_other_driver = false;
+    let fixture = set_up(has_other_driver).await;
+    let (shown, _) = follow(&fixture, options()).await;
     assert_eq!(&shown[..6], b"screen");
     assert_eq!(shown.len() as u64, 6 + OUTPUT_BYTES - ATTACH_OFFSET);
     let opens = fixture.opens.lock().unwrap();
@@ -191,10 +194,10 @@ async fn a_terminal_gets_one_snapshot_and_then_resumes_from_its_offset() {
 
 #[tokio::test]
 async fn a_refusal_is_reported_without_retries() {
-    let fixture = set_up(true).await;
-    let refused =
-        Wire::open(&fixture.client, "attach", Progress::new(options(false, false)).open_request(None)).await;
+    let has_other_driver = true;
+    let fixture = set_up(has_other_driver).await;
+    let refused = Wire::open(&fixture.client, "attach", Progress::new(options()).open_request(None)).await;
     assert_eq!(refused.unwrap_err().exit(), Exit::Conflict);
-    let stolen = AttachOptions { steal: true, ..options(false, false) };
+    let stolen = AttachOptions { steal: true, ..options() };
     assert!(Wire::open(&fixture.client, "attach", Progress::new(stolen).open_request(None)).await.is_ok());
 }

@@ -1,5 +1,5 @@
 //! Implements the tools of `stratavore mcp`, with which a coding agent starts, messages, reads and stops other sessions. A turn is one
-//! message to a session and all the work that follows from it.
+//! message to a session and all the work that follows from it. A checkpoint is a saved state of a session's files.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -104,12 +104,14 @@ struct StopArguments {
 #[derive(Default)]
 struct PendingTurn {
     turn: Turn,
-    /// The blocker that was last reported to the caller, such as an open question. Each blocker ends a wait early only once.
-    reported: String,
+    /// The blocker that was last reported to the caller. A blocker is what keeps the session from working, such as an open question.
+    /// Each blocker ends a wait early only once.
+    reported_blocker: String,
 }
 
 pub(super) struct Tools<'a> {
     app: &'a App,
+    /// The project for calls that name none.
     project: Option<String>,
     /// The pending turn of each session, keyed by session id.
     pending: RefCell<BTreeMap<String, PendingTurn>>,
@@ -158,6 +160,7 @@ impl<'a> Tools<'a> {
         let started =
             Box::pin(chat::start(self.app, chat::launch_args(&project, &options)?, &arguments.prompt)).await;
         let session = started.map_err(with_tool_advice)?;
+        // The prompt begins the first turn, which comes after those of an empty session.
         self.track_turn(&session, Turn::after(&Session::default(), &arguments.prompt));
         Box::pin(self.wait_after_sending(session, arguments.wait_seconds.or(Some(0)))).await
     }
@@ -173,13 +176,14 @@ impl<'a> Tools<'a> {
             tokio::time::sleep(POLL_MIN).await;
             session = session::get(self.app, &session.id).await?;
         }
-        if chat::is_busy(&session) || !self.is_over(&session) {
+        if chat::is_busy(&session) || !self.is_turn_over(&session) {
             let cause = format!("its last turn is not over; it is {}", session.state);
             return Err(Failure::new(Exit::Conflict, format!("cannot ask {} now", session.name))
                 .cause(cause)
                 .next("call wait_for_session first; only a person answers its questions"));
         }
-        let turn = Box::pin(chat::send_message(self.app, &session, &arguments.message, true))
+        let no_queue = true;
+        let turn = Box::pin(chat::send_message(self.app, &session, &arguments.message, no_queue))
             .await
             .map_err(with_tool_advice)?;
         self.track_turn(&session, turn);
@@ -201,7 +205,7 @@ impl<'a> Tools<'a> {
         self.pending.borrow_mut().insert(session.id.clone(), PendingTurn { turn, ..PendingTurn::default() });
     }
 
-    fn is_over(&self, session: &Session) -> bool {
+    fn is_turn_over(&self, session: &Session) -> bool {
         self.pending.borrow_mut().entry(session.id.clone()).or_default().turn.is_over(session, Instant::now())
     }
 
@@ -215,15 +219,16 @@ impl<'a> Tools<'a> {
             String::new()
         };
         let mut pending = self.pending.borrow_mut();
-        let before =
-            std::mem::replace(&mut pending.entry(session.id.clone()).or_default().reported, blocker.clone());
+        let reported = &mut pending.entry(session.id.clone()).or_default().reported_blocker;
+        let before = std::mem::replace(reported, blocker.clone());
         is_blocked && before != blocker
     }
 
+    /// Waits until the session's turn is over, the session is newly blocked, or the time has run out.
     async fn wait(&self, mut session: Session, seconds: Option<u64>) -> Result<Value> {
         let max_wait = Duration::from_secs(seconds.unwrap_or(WAIT_SECONDS).min(WAIT_SECONDS_MAX));
         let began = Instant::now();
-        while !self.is_over(&session) {
+        while !self.is_turn_over(&session) {
             if self.is_newly_blocked(&session) || began.elapsed() >= max_wait {
                 return Ok(json!({"session": session_json(&session), "done": false, "answer": null}));
             }
@@ -233,7 +238,8 @@ impl<'a> Tools<'a> {
                 found => session = found?,
             }
         }
-        let content = Box::pin(content::read(self.app, &session, false)).await?;
+        let with_transcript_files = false;
+        let content = Box::pin(content::read(self.app, &session, with_transcript_files)).await?;
         let pending = self.pending.borrow_mut().remove(&session.id).unwrap_or_default();
         let answer = pending.turn.has_happened(&session).then(|| last_answer(&content.messages)).flatten();
         Ok(json!({"session": session_json(&session), "done": true, "answer": answer}))
@@ -241,7 +247,8 @@ impl<'a> Tools<'a> {
 
     async fn read(&self, arguments: ReadArguments) -> Result<Value> {
         let session = session::get(self.app, &arguments.session).await?;
-        let content = Box::pin(content::read(self.app, &session, false)).await?;
+        let with_transcript_files = false;
+        let content = Box::pin(content::read(self.app, &session, with_transcript_files)).await?;
         let mut bytes_left = TEXT_BYTES_MAX;
         let newest =
             content.messages.iter().rev().take(arguments.last.unwrap_or(20).min(1000)).map_while(|message| {
@@ -252,24 +259,26 @@ impl<'a> Tools<'a> {
         let mut messages: Vec<_> = newest.collect();
         messages.reverse();
         let earlier = content.messages.len() - messages.len();
-        let mut read =
+        let mut result =
             json!({"session": session_json(&session), "messages": messages, "earlier_messages": earlier});
         if arguments.diff == Some(true) {
-            read["diff"] = Box::pin(self.diff(&session, &content)).await?;
+            result["diff"] = Box::pin(self.diff(&session, &content)).await?;
         }
-        Ok(read)
+        Ok(result)
     }
 
     /// The changes to the session's files, from its first checkpoint to its newest.
     async fn diff(&self, session: &Session, content: &Content) -> Result<Value> {
         let from = content.checkpoint_of_turn(session, Some(0))?.checkpoint.clone();
         let to = content.checkpoint_of_turn(session, None)?.checkpoint.clone();
+        // A vault is a local store of checkpoints. Borrowing from a repository in the current directory saves fetching what it already has.
         let scratch = TempVault::new()?;
         scratch.vault.borrow_from(&std::env::current_dir().unwrap_or_default()).ok();
         scratch.fetch(self.app, session, &from).await?;
         scratch.fetch(self.app, session, &to).await?;
         let compared = scratch.run_blocking("compare the checkpoints", move |vault, _| {
-            Ok((vault.diff(&from, &to, false)?, vault.changes(&from, &to)?))
+            let stat_only = false;
+            Ok((vault.diff(&from, &to, stat_only)?, vault.changes(&from, &to)?))
         });
         let (patch, mut files) = compared.await?;
         let is_whole = patch.len() <= TEXT_BYTES_MAX;

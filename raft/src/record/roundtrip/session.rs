@@ -1,4 +1,4 @@
-//! Sample sessions and secrets with arbitrary values, and the round-trip test of their commands.
+//! Sample sessions and secrets with arbitrary values, and a test that their commands survive encoding and decoding unchanged.
 
 use model::command::{
     AdoptSession, DeleteSession, DropSessions, JoinSession, MoveSession, NotePressure, NotePrograms,
@@ -79,6 +79,7 @@ fn every_session_command_round_trips() {
     }
 }
 
+/// A sample of the record of which runner started a session.
 pub(super) fn parent() -> Box<model::Parent> {
     Box::new(model::Parent { runner: model::RunnerId::from_random([7; 10]), sessions: vec![ID, Uuid::max()] })
 }
