@@ -46,10 +46,10 @@ pub(crate) async fn join(args: args::Join) -> Result<String, Failure> {
         labels: args.labels.iter().cloned().collect(),
         slots: args.slots,
         host_id,
-        ..stratavore_join::request(&token, &key).map_err(failure)?
+        ..stratavore_join::request(&token, &key).map_err(join_failure)?
     };
-    let response = stratavore_join::redeem(&args.server, &token, &request).await.map_err(failure)?;
-    let credentials = stratavore_join::credentials(&token, key, &response).map_err(failure)?;
+    let response = stratavore_join::redeem(&args.server, &token, &request).await.map_err(join_failure)?;
+    let credentials = stratavore_join::credentials(&token, key, &response).map_err(join_failure)?;
     let membership = store_response(&dir, &args, &credentials, response)?;
     Ok(format!(
         "joined cluster {} as host {} ({})\nrun: stratavore-agent run --data-dir {}",
@@ -85,6 +85,7 @@ fn read_token(file: Option<&Path>) -> Result<JoinToken, Failure> {
     token.map_err(|error| Failure::new(Code::Usage, "cannot use the token", chain(&error), next))
 }
 
+/// Names the role for an error message, with the command that accepts a token of that role.
 fn role_name(role: Role) -> &'static str {
     match role {
         Role::Node => "control-plane node; use `stratavored join`",
@@ -95,12 +96,12 @@ fn role_name(role: Role) -> &'static str {
 
 /// For `--again`: this host's existing id. The token's cluster no longer knows the host, because it was restored from an older backup.
 fn existing_host_id(dir: &DataDir, token: &JoinToken) -> Result<String, Failure> {
-    let found = Membership::load(dir)
+    let membership = Membership::load(dir)
         .map_err(|error| Failure::of(Code::Usage, &error, "join without --again: this host is a new one"))?;
-    token.check_cluster(&found.cluster_id).map_err(|error| {
+    token.check_cluster(&membership.cluster_id).map_err(|error| {
         Failure::of(Code::Conflict, &error, "ask for a token of the cluster that this host belongs to")
     })?;
-    Ok(found.host_id)
+    Ok(membership.host_id)
 }
 
 /// Fails if the data directory already belongs to a cluster. Otherwise returns the empty id with which a new host joins.
@@ -113,7 +114,7 @@ fn refuse_second_cluster(dir: &DataDir) -> Result<String, Failure> {
     Err(Failure::new(Code::Conflict, "this data directory belongs to a cluster already", cause, next))
 }
 
-fn failure(error: JoinError) -> Failure {
+fn join_failure(error: JoinError) -> Failure {
     let code = match error {
         JoinError::Refused { kind, reason, message, next } => return refused(kind, &reason, &message, &next),
         JoinError::Setup(_) | JoinError::Unusable(_) => Code::Generic,
@@ -123,6 +124,7 @@ fn failure(error: JoinError) -> Failure {
     Failure::saying(code, chain(&error), error.next_step())
 }
 
+/// Builds the failure for a join that a node refused. `reason` is the node's error code, and `kind` is the class of that code.
 fn refused(kind: Kind, reason: &str, message: &str, node_advice: &str) -> Failure {
     let (code, next) = match reason {
         "token_expired" | "token_used" | "token_revoked" | "token_unknown" => {
@@ -169,7 +171,7 @@ fn store_response(
         nodes: Gateway::of_nodes(&response.nodes),
     };
     let stored = credentials.save(&dir.pki(), CREDENTIALS).map_err(|error| chain(&error));
-    // With `--again`, the stored list of nodes dates from before the cluster's restore, so it is replaced.
+    // With `--again`, the stored list of trusted nodes dates from before the cluster's restore, so it is replaced.
     let reset_trust = || if args.again { Trust::first(&membership).save(dir) } else { Ok(()) };
     let stored = stored.and_then(|()| reset_trust().map_err(|error| chain(&error)));
     let stored = stored.and_then(|()| membership.save(dir).map_err(|error| chain(&error)));
@@ -184,8 +186,8 @@ fn store_response(
 /// The machine's name, converted to a valid host name for the cluster. If it is empty, the cluster chooses one.
 fn host_name() -> String {
     let name = rustix::system::uname().nodename().to_string_lossy().to_lowercase();
-    let first = name.split('.').next().unwrap_or_default();
+    let first_label = name.split('.').next().unwrap_or_default();
     let legal: String =
-        first.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).take(63).collect();
+        first_label.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).take(63).collect();
     legal.trim_start_matches('-').to_owned()
 }

@@ -25,10 +25,15 @@ pub(crate) enum TokenRole {
 /// The properties of a token to create.
 #[derive(Debug, Clone)]
 pub(crate) struct TokenSpec {
+    /// What kind of holder the token is for.
     pub(crate) role: TokenRole,
+    /// The access rights that the holder gets.
     pub(crate) roles: Option<v1::Roles>,
+    /// How long the token is valid; `None` leaves that to the cluster.
     pub(crate) ttl: Option<Duration>,
+    /// The labels for a host that joins with the token.
     pub(crate) labels: Vec<(String, String)>,
+    /// The idempotency key, if the user gave one.
     pub(crate) request_id: Option<Uuid>,
 }
 
@@ -66,6 +71,7 @@ pub(crate) async fn create(app: &App, spec: TokenSpec) -> Result<(JoinToken, v1:
                 labels: spec.labels.iter().cloned().collect(),
                 token_id: token.id().to_owned(),
                 secret_sha256: token.secret_hash().to_vec().into(),
+                // Tells the node that the token will carry the pin from its response.
                 pins_answer: true,
                 roles: spec.roles.clone(),
             };
@@ -97,6 +103,7 @@ pub(crate) fn sha256(secret: &str) -> [u8; 32] {
 /// # Errors
 /// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn create_for_api(app: &App, spec: TokenSpec) -> Result<(String, v1::TokenInfo)> {
+    // The prefix marks the text as an API token.
     let token = format!("sva1.{}", new_secret());
     let request = CreateTokenRequest {
         role: v1::Role::Api.into(),

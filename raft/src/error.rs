@@ -8,7 +8,7 @@ use stratavore_model::NodeId;
 /// Why a data directory was not opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Stored data is damaged; nothing was changed.
+    /// Stored data is damaged; nothing was changed. `way_out` tells the operator what to do.
     #[error("{} is damaged: {detail}; {way_out}", file.display())]
     Corrupt { file: PathBuf, detail: String, way_out: String },
     /// Another process has the databases open.
@@ -53,16 +53,16 @@ pub enum OpenError {
     /// There is no data from which a forced recovery could continue.
     #[error("nothing was recovered: {0}")]
     NotRecoverable(String),
-    /// A forced recovery was interrupted (rule P1).
+    /// A forced recovery was interrupted (rule P1). `flags` are the command-line flags with which to run the recovery again.
     #[error(
         "{} is half recovered, so neither its old state nor the new one can be run: the recovery was interrupted",
         dir.display()
     )]
     HalfRecovered { dir: PathBuf, flags: &'static str },
-    /// The timings contradict each other.
+    /// The configured Raft intervals and timeouts contradict each other.
     #[error("the raft timings are not valid: {0}")]
     Timings(String),
-    /// The consensus core did not start.
+    /// openraft did not start.
     #[error("consensus did not start: {0}")]
     Core(String),
     /// A file operation failed.

@@ -1,4 +1,4 @@
-//! The agent's side of its zygote (see `shim::zygote`): starts it when it is first needed, and again when it has died. The *zygote* is
+//! Starts the agent's zygote (see `shim::zygote`) when it is first needed, and again when it has died. The *zygote* is
 //! a small process that forks shims, which is faster than executing the binary again. A *shim* is the process that owns one runner's
 //! terminal and outlives the agent.
 
@@ -56,10 +56,12 @@ impl Running {
     }
 }
 
-/// The zygote of one launcher.
+/// The agent's handle to its zygote.
 #[derive(Debug)]
 pub(super) struct Zygote {
+    /// The socket on which the zygote takes start requests.
     socket: PathBuf,
+    /// If set, systemd is asked to start the zygote. Otherwise it is a child process of the agent.
     service: Option<Service>,
     /// The cgroups and resource limits that are available where the zygote runs.
     host: RwLock<Arc<Host>>,
@@ -85,7 +87,7 @@ impl Zygote {
     /// the caller then spawns the shim itself.
     pub(super) async fn connect(&self, program: &Path) -> Option<UnixStream> {
         let mut running = self.running.lock().await;
-        // Its socket may have been removed with the directory that it is in.
+        // Even a live zygote is replaced if its socket is gone, as happens when the socket directory is removed.
         if !running.as_mut().is_some_and(Running::is_alive) || !self.socket.exists() {
             *running = None;
             match self.start(program).await {
@@ -121,6 +123,7 @@ impl Zygote {
     /// Asks systemd to start the zygote, in a control group in which limits can be set.
     async fn start_service(&self, service: &Service) -> io::Result<Running> {
         let mut stream = BufReader::new(UnixStream::connect(&service.socket).await?);
+        // The agent sends the path of the socket to listen on, and the zygote answers with its pid.
         stream.write_all(format!("{}\n", self.socket.display()).as_bytes()).await?;
         let mut line = String::new();
         stream.read_line(&mut line).await?;
@@ -144,6 +147,7 @@ impl Zygote {
             .env_clear()
             .current_dir("/")
             .stdin(Stdio::piped())
+            // The zygote inherits the listening socket as its stdout.
             .stdout(Stdio::from(OwnedFd::from(listener)))
             .stderr(Stdio::null())
             .spawn()?;

@@ -14,28 +14,30 @@ const HEAD_BYTES: u64 = 256;
 
 /// The paths at which the program may be: the name itself if it has a slash, else the name in each directory of the command's PATH.
 pub(super) fn candidates(order: &Order) -> Vec<PathBuf> {
-    let program = name(order);
+    let program = program_name(order);
     if program.contains('/') {
         return vec![program.into()];
     }
-    path(order)
+    search_path(order)
         .split(':')
         .map(|dir| Path::new(if dir.is_empty() { "." } else { dir }).join(program))
         .collect()
 }
 
-fn name(order: &Order) -> &str {
+fn program_name(order: &Order) -> &str {
     order.command.first().map_or("", String::as_str)
 }
 
-fn path(order: &Order) -> &str {
+/// The value of PATH in the command's environment.
+fn search_path(order: &Order) -> &str {
     order.env.iter().rfind(|var| var.name == "PATH").map_or("", |var| &var.value)
 }
 
 /// The reason code and message for an `exec` that failed.
 pub(super) fn program(order: &Order, error: &io::Error) -> (&'static str, String) {
-    let (name, workdir) = (name(order), Path::new(&order.workdir));
-    // This process runs as root, and must not reveal anything about files that the command's account may not read.
+    let (name, workdir) = (program_name(order), Path::new(&order.workdir));
+    // With a uid, the command has an account of its own and this process runs as root. It must not reveal anything about files that
+    // the command's account may not read.
     if order.uid.is_some() {
         let reason = if error.kind() == ErrorKind::NotFound { "program_missing" } else { "start_failed" };
         return (
@@ -50,7 +52,9 @@ pub(super) fn program(order: &Order, error: &io::Error) -> (&'static str, String
             _ if name.contains(' ') => {
                 ("program_missing", format!("there is no program {name:?}; run a command line with sh -c"))
             }
-            _ if !name.contains('/') => ("program_missing", format!("{name} is not on PATH={}", path(order))),
+            _ if !name.contains('/') => {
+                ("program_missing", format!("{name} is not on PATH={}", search_path(order)))
+            }
             ErrorKind::NotFound => ("program_missing", format!("{}: {error}", workdir.join(name).display())),
             _ => ("start_failed", format!("{name}: {error}")),
         };
@@ -70,6 +74,7 @@ pub(super) fn program(order: &Order, error: &io::Error) -> (&'static str, String
     ("start_failed", format!("{}: {error}{hint}", found.display()))
 }
 
+/// The program that the file's `#!` line names, including a trailing carriage return.
 fn interpreter(file: &Path) -> Option<String> {
     let mut head = Vec::new();
     // Opening a FIFO would wait for a writer.

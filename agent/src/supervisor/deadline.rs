@@ -25,13 +25,13 @@ const NS_PER_MS: u64 = 1_000_000;
 /// may drift by 1 % (rule P5 in docs/protocol.md).
 const USED_PERCENT: u64 = 99;
 
-/// A later deadline is sent to a shim only if it is later by at least the hold divided by this. With a hold of 120 s that is 7.5 s: at
-/// a renewal every 2 s, every fourth deadline is sent, and the runner dies at most 7.5 s earlier than it has to.
+/// A shim's deadline is raised only in steps of at least `hold / STEP_DIVISOR`. With a hold of 120 s that is 7.5 s: at a renewal every
+/// 2 s, every fourth deadline is sent, and the runner dies at most 7.5 s earlier than it has to.
 const STEP_DIVISOR: u64 = 16;
 
 /// The least time that must remain until the deadline for a runner to be started, in ns. A shim starts within milliseconds; with too
-/// little time a slow one would be killed before its first report. This is less than the shortest lease that a cluster may configure
-/// minus one renewal period, so a fresh grant leaves enough.
+/// little time a slow one would be killed before its first report. A fresh grant always leaves enough: even the shortest lease that a
+/// cluster may configure exceeds one renewal period by more than this.
 const START_MARGIN_NS: u64 = 500_000_000;
 
 /// The `fence` field of a report names the mechanism that kills a runner's processes when its shim dies. This value means that the host
@@ -98,7 +98,7 @@ impl DisconnectPolicy {
     }
 }
 
-/// The lease that a shim reports.
+/// The deadline and the policy that a shim reports having.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ShimLease {
     pub deadline: Deadline,
@@ -120,7 +120,7 @@ pub struct AcceptedGrant {
 
 impl AcceptedGrant {
     /// The deadline that this grant gives one runner (rule P5). `acknowledged` says whether the runner's first `running` report is
-    /// committed; until then it counts as `stop`, with the lease as its hold (rule P10).
+    /// committed. Until then the runner counts as `stop`, with the lease as its hold (rule P10).
     #[must_use]
     pub fn deadline(&self, terms: DisconnectPolicy, acknowledged: bool) -> Deadline {
         if self.unbounded || (terms.keep && acknowledged) {
@@ -134,7 +134,8 @@ impl AcceptedGrant {
     /// The deadline that a new runner starts with (rule P10).
     #[must_use]
     pub fn first_deadline(&self, terms: DisconnectPolicy) -> Deadline {
-        self.deadline(terms, false)
+        let acknowledged = false;
+        self.deadline(terms, acknowledged)
     }
 }
 
@@ -193,6 +194,7 @@ impl RunnerLease {
     /// [`STEP_DIVISOR`]).
     fn is_worth_sending(&self, target: Deadline, lease_ns: u64) -> bool {
         let Some(sent) = self.sent else { return true };
+        // A step size applies only between two finite deadlines. A change to `NEVER` is always sent.
         if target <= sent || !target.is_finite() {
             return target > sent;
         }
@@ -270,8 +272,8 @@ pub(super) fn start_deadline(core: &Core, start: &v1::RunnerStart) -> Option<Dea
     }
     let deadline = core.lease.granted?.first_deadline(DisconnectPolicy::of_start(start));
     let grace_ns = start.kill_grace_ms.saturating_mul(NS_PER_MS);
-    // An idle host is one without runners that the leader allows to renew less often, so its grant may be old. There, a start needs
-    // time for two renewal periods and the runner's grace period for stopping.
+    // The leader may allow a host without runners to renew less often, so the grant of such an idle host may be old. There, a start
+    // needs time for two renewal periods and the runner's grace period for stopping.
     let idle_ns = core.lease.idle_start_margin_ns().map_or(0, |margin_ns| margin_ns.saturating_add(grace_ns));
     (deadline.ns() > core.lease.now_ns.saturating_add(START_MARGIN_NS.max(idle_ns))).then_some(deadline)
 }
@@ -300,6 +302,7 @@ pub(super) fn on_shim_lease(
             lease.sent = Some(target);
             out.push(Effect::SetDeadline { key: key.clone(), deadline: target, lower: true });
         }
+        // The shim is behind. Record what it really has, so that the target is sent again.
         Some(target) if reported.deadline < target => lease.sent = Some(reported.deadline),
         Some(target) => lease.target = Some(target.max(reported.deadline)),
         None => (lease.target, lease.sent) = (Some(reported.deadline), Some(reported.deadline)),

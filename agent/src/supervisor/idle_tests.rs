@@ -15,6 +15,7 @@ use super::{
 };
 use crate::epoch::Epoch;
 
+/// The pause that the grants in these tests allow.
 const IDLE_MS: u32 = 10_000;
 
 /// A supervisor with the default lease (15 s) and renewal period (2 s), whose first renewal was granted at time 0 with `idle_renew_ms`.
@@ -27,12 +28,14 @@ fn granted_core(idle_renew_ms: u32) -> Core {
     core
 }
 
+/// Runs the supervisor's timer at time `ms`, and returns the effects that it asks for.
 fn tick(core: &mut Core, ms: u64) -> Effects {
     let mut out = Effects::new();
     on_tick(core, ms * MS, &mut out);
     out
 }
 
+/// The renewal that these effects send, if any.
 fn renewal(out: &Effects) -> Option<v1::Renewal> {
     out.iter().find_map(|effect| match effect {
         Effect::Send(message) => match &**message {
@@ -43,6 +46,7 @@ fn renewal(out: &Effects) -> Option<v1::Renewal> {
     })
 }
 
+/// Delivers a grant for `renewal` at time `ms`.
 fn grant(core: &mut Core, renewal: Option<v1::Renewal>, idle_renew_ms: u32, ms: u64) -> Effects {
     let mut out = Effects::new();
     let grant = v1::Grant { renewal, idle_renew_ms, ..Default::default() };

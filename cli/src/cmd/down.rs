@@ -15,6 +15,7 @@ use crate::view;
 /// # Errors
 /// Fails when a process cannot be stopped or a file cannot be removed.
 pub(crate) async fn run(app: &App, args: DownArgs) -> Result<ExitCode> {
+    // The layout holds the paths of the cluster's files. The record, `processes.json`, lists its processes.
     let layout = Layout::of_user()?;
     if !layout.root().exists() {
         if args.purge {
@@ -26,7 +27,9 @@ pub(crate) async fn run(app: &App, args: DownArgs) -> Result<ExitCode> {
     let lock = layout.lock()?;
     match Record::load(&layout) {
         Ok(Some(mut record)) => {
-            stop::stop_all(&app.globals, &layout, &mut record, 0).await?;
+            // `stop_all` spares a supervisor with this pid. No process has pid 0, so none is spared.
+            let spared_pid = 0;
+            stop::stop_all(&app.globals, &layout, &mut record, spared_pid).await?;
             view::print_message("the local cluster is down");
         }
         Ok(None) => view::print_message("nothing of the local cluster runs"),

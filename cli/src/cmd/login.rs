@@ -77,8 +77,9 @@ pub(crate) async fn run(app: &App, mut args: LoginArgs) -> Result<ExitCode> {
             return Err(failure);
         }
     };
-    let context = context(&answer, key)?;
-    let saved = Contexts::edit(&file, |contexts| contexts.put(&name, context, true));
+    let context = context_from(&answer, key)?;
+    let make_current = true;
+    let saved = Contexts::edit(&file, |contexts| contexts.put(&name, context, make_current));
     saved.map_err(|error| Failure::new(Exit::Generic, "cannot write the context").cause(chain(&error)))?;
     // The key is in the context now; a leftover file would only be a second copy of it.
     std::fs::remove_file(&key_file).ok();
@@ -136,8 +137,10 @@ fn create_private_dir(dir: Option<&Path>) -> Result<()> {
     })
 }
 
+/// Sends the token and the public key to the cluster, which answers with a certificate.
 async fn redeem(app: &App, args: &LoginArgs, token: &JoinToken, key: &KeyPair) -> Result<JoinResponse> {
     let failed = |why: String| Failure::new(Exit::Generic, "cannot prepare the login").cause(why);
+    // The pin is a hash of the key of the cluster's CA. It lets this machine recognise the cluster before it has a certificate.
     let tls = tls::join_client(token.pin(), token.cluster_prefix()).map_err(|error| failed(chain(&error)))?;
     let request = stratavore_join::request(token, key).map_err(|error| failed(chain(&error)))?;
     let client = Client::new(Dialer::new(args.server.clone(), tls), app.globals.timeout, app.globals.debug);
@@ -165,7 +168,7 @@ fn user_name() -> String {
     name.trim_matches('-').chars().take(NAME_CHARS_MAX).collect()
 }
 
-fn context(answer: &JoinResponse, key: KeyPair) -> Result<Context> {
+fn context_from(answer: &JoinResponse, key: KeyPair) -> Result<Context> {
     let credentials = Credentials::new(&answer.ca_der, &answer.certificate_der, key).map_err(|error| {
         Failure::new(Exit::Permission, "the cluster's answer is not valid")
             .cause(chain(&error))

@@ -304,8 +304,10 @@ pub(crate) enum Command {
         stratavore help exit-codes\n  \
         stratavore help --manual ~/.local/share/man/man1")]
     Help(help::HelpArgs),
+    // The supervisor process of a local cluster, which `up` starts.
     #[command(hide = true)]
     Supervise(SuperviseArgs),
+    // A first word that is not a command is taken for the name of a project; see `Action::Smart`.
     #[command(external_subcommand)]
     Smart(Vec<OsString>),
 }
@@ -420,8 +422,8 @@ pub(crate) fn confirm_or_abort(app: &App, yes: bool, question: &str) -> Result<(
     Err(Failure::interrupted())
 }
 
-/// Returns the position in the Raft log that a read reflected, or `None` if the node is too old to report it. `declare-dead`
-/// sends this position, so that it does not affect runners that were started after the operator looked.
+/// Returns the position in the Raft log that a read reflected, or `None` if the node is too old to report it. The command
+/// `declare-dead` sends this position, so that it does not affect runners that were started after the operator looked.
 pub(crate) fn observed_position(info: Option<ReadInfo>) -> Option<Epoch> {
     let info = info.filter(|info| info.incarnation > 0)?;
     Some(Epoch { incarnation: info.incarnation, index: info.applied_index })

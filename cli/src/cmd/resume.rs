@@ -84,9 +84,11 @@ pub(crate) async fn run(app: &App, args: ResumeArgs) -> Result<ExitCode> {
 
 /// Resumes a session. If it is already running, an interactive user is attached to it; other callers get the cluster's error.
 pub(crate) async fn resume(app: &App, name: &str, options: &ResumeOptions) -> Result<ExitCode> {
+    // To adopt a session is to register one that exists only as stored files, for example after an import.
     let session = session::get_or_adopt(app, name).await?;
     let session_spec = SessionSpec { origin: None, ..session::spec(&session) };
     match Box::pin(start(app, &session, session_spec, options)).await {
+        // `session_owned` means that the session already has a runner.
         Err(failure)
             if failure.reason() == "session_owned" && attaches(app, options) && options.message.is_none() =>
         {
@@ -100,14 +102,17 @@ pub(crate) async fn resume(app: &App, name: &str, options: &ResumeOptions) -> Re
 
 pub(crate) async fn fork(app: &App, args: ForkArgs) -> Result<ExitCode> {
     let session = session::get(app, &args.session).await?;
-    let content = content::read_fresh(app, &session, false).await?;
+    let with_files = false;
+    let content = content::read_fresh(app, &session, with_files).await?;
     if args.at.is_some() || content.end.offset == 0 {
+        // This call only checks that there is a checkpoint to start from.
         content.checkpoint_of_turn(&session, args.at)?;
     }
     fork_at(app, &session, content.end, args.at, &args.options).await
 }
 
-/// Launches a new session that starts with a copy of `parent` up to the position `end` in its stored records.
+/// Launches a new session that starts with a copy of `parent` up to the position `end` in its stored records. With `turn`,
+/// the copy ends with that turn.
 pub(crate) async fn fork_at(
     app: &App,
     parent: &Session,
@@ -141,6 +146,7 @@ pub(super) async fn as_chat(app: &App, name: &str, message: Option<&str>, no_que
     launch::send(app, &format!("resume {}", session.name), None, &request).await.map(drop)
 }
 
+/// Launches a runner for `session_spec`, then attaches to it or prints it. An empty session id in the spec means a fork.
 async fn start(
     app: &App,
     session: &Session,
@@ -158,6 +164,7 @@ async fn start(
     .await
 }
 
+/// Builds the launch request from the spec with which `session` last ran, changed as `options` say.
 async fn request(
     app: &App,
     session: &Session,
@@ -172,7 +179,8 @@ async fn request(
             .next("stratavore send types into it"));
     }
     // The project may be missing if the cluster was restored from a backup that is older than the session.
-    new::ensure(app, &session.project, Path::new(&spec.workdir), 1, None).await?;
+    let (quota_min, agent) = (1, None);
+    new::ensure(app, &session.project, Path::new(&spec.workdir), quota_min, agent).await?;
     spec.env.retain(|var| options.env.iter().all(|(name, _)| *name != var.name));
     spec.env.extend(
         options.env.iter().cloned().map(|(name, value)| stratavore_proto::v1::EnvVar { name, value }),
@@ -181,12 +189,15 @@ async fn request(
         spec.command.clone_from(&options.command);
         session_spec.chat = false;
     }
-    let is_task = kind != Kind::Command && kind.mode(&spec.command, false, spec.tty) == Mode::Task;
+    let wants_chat = false;
+    let is_task = kind != Kind::Command && kind.mode(&spec.command, wants_chat, spec.tty) == Mode::Task;
+    // `own_id` is the agent program's own id for the conversation.
     let has_begun = !session::summary(session).own_id.is_empty();
     session_spec.chat =
         options.chat || if is_task { options.message.is_none() && has_begun } else { session_spec.chat };
     (session_spec.message, session_spec.program) =
         (options.message.clone().unwrap_or_default(), session_args::program(&spec));
+    // `home` names the stored copy of the user's personal settings for the agent program.
     if session_spec.home.is_empty() {
         session_spec.home =
             upload_settings(app, &session.project, kind, Path::new(".")).await.unwrap_or_default();
@@ -199,6 +210,7 @@ async fn request(
     }
     // A priority above 0 needs the operator role, which the user who resumes the session may not have.
     spec.priority = spec.priority.min(0);
+    // `--god` lets an operator exceed quotas and budgets. It is not inherited from the session's previous run.
     spec.god = launch::god_reason(app)?;
     if options.isolation.is_some() {
         spec.isolation = isolation::to_proto(options.isolation);

@@ -1,5 +1,6 @@
 //! The `up` command, which starts a cluster on this machine, and creates it first if there is none. A supervisor process restarts
-//! its nodes and agents when they die. The `Record` is the file that lists these processes.
+//! its nodes and agents when they die. The `Record` is the file that lists these processes, and the `Layout` holds the paths of the
+//! cluster's files.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -31,16 +32,19 @@ const THREADS_MIN: usize = 32;
 /// Fails when the number of nodes is invalid, a port is taken, a program is missing, or a process dies while starting.
 pub(crate) async fn run(app: &App, args: UpArgs) -> Result<ExitCode> {
     let layout = Layout::of_user()?;
+    // This call only validates the requested numbers of nodes and agents.
     start::counts(&args, Record::load(&layout)?.as_ref())?;
     threads::check_room::<Exit>(THREADS_MIN)?;
     layout.create()?;
     let lock = layout.lock()?;
     let programs = Programs::find()?;
+    // The servers are Postgres and RabbitMQ, if this or an earlier `up` asked for them.
     servers::start(&layout, &args, Record::load(&layout)?.as_ref()).await?;
     let record = start::prepare(&app.globals, &layout, &programs, &args).await?;
     // The code below must talk to the local cluster, even if the user has selected another one.
     let local = App::new(app.globals.with_context(LOCAL));
     if args.foreground {
+        // `foreground` handles Ctrl-C and SIGTERM itself.
         crate::signals::leave_to_command();
         return foreground(&local, &layout, &programs, record).await;
     }
@@ -49,6 +53,7 @@ pub(crate) async fn run(app: &App, args: UpArgs) -> Result<ExitCode> {
     drop(lock);
     let record = Record::load(&layout)?.unwrap_or(record);
     start::print_ready(&record);
+    // Warn if systemd will kill the cluster when the user logs out.
     if let Some(Check { detail, next: Some(next), .. }) = logout::check(&record) {
         view::print_message(&format!("warning: {detail}; to prevent that: {next}"));
     }
@@ -69,9 +74,9 @@ async fn foreground(app: &App, layout: &Layout, programs: &Programs, record: Rec
             .next(format!("read them in {}", layout.logs().display())));
     }
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    let mut tails = Tails::new(&record);
+    let mut log_tails = Tails::new(&record);
     let mut supervisor = Supervisor::new(layout.clone(), LogFormat::Human)?;
-    let ready = async {
+    let announce_ready = async {
         // Give the supervisor time to write the record, which `until_ready` reads.
         tokio::time::sleep(Duration::from_millis(50)).await;
         start::until_ready(app, layout, programs).await?;
@@ -81,8 +86,8 @@ async fn foreground(app: &App, layout: &Layout, programs: &Programs, record: Rec
     };
     let ended = tokio::select! {
         ended = supervisor.supervise() => ended.map(|_| ()),
-        ended = ready => ended,
-        () = tails.run() => Ok(()),
+        ended = announce_ready => ended,
+        () = log_tails.run() => Ok(()),
         _ = interrupt.recv() => Ok(()),
         _ = terminate.recv() => Ok(()),
     };
@@ -90,9 +95,9 @@ async fn foreground(app: &App, layout: &Layout, programs: &Programs, record: Rec
     let mut record = Record::load(layout)?.unwrap_or(record);
     let stopped = tokio::select! {
         stopped = stop::stop_all(&app.globals, layout, &mut record, std::process::id()) => stopped,
-        () = tails.run() => Ok(()),
+        () = log_tails.run() => Ok(()),
     };
-    tails.show();
+    log_tails.show();
     ended.and(stopped)?;
     OK
 }

@@ -1,22 +1,28 @@
 //! Removes terminal queries, such as a request for the cursor position, from a runner's output before `stratavore attach` writes it to
 //! the user's terminal. The runner's host answers these queries itself, or relays them to the one user who has the keyboard. If every
 //! attached terminal answered too, the program would receive the extra replies as typed text.
+//!
+//! The control bytes in this file are ENQ (0x05), BEL (0x07), CAN (0x18), SUB (0x1a) and ESC (0x1b). CAN and SUB abort a sequence.
 
 /// A longer sequence is passed on unchanged, because no query is that long.
 const SEQUENCE_BYTES_MAX: usize = 256;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
+    /// In plain text, outside any sequence.
     Ground,
+    /// After an ESC.
     Escape,
+    /// Inside a control sequence, which begins with `ESC [` and ends with a byte from 0x40 to 0x7e.
     Csi,
-    /// Inside an OSC, DCS or APC string; the byte is the one that followed ESC. The string is held back until it ends or is too long to
-    /// be a query.
+    /// Inside an OSC (`ESC ]`), DCS (`ESC P`) or APC (`ESC _`) string; the byte is the one that followed ESC. The string is held back
+    /// until it ends or is too long to be a query.
     ControlString(u8),
     /// After an ESC inside such a string, which may begin its terminator.
     ControlStringEscape(u8),
     /// Inside a control string that is too long to be a query. Its bytes are passed on immediately.
     LongString,
+    /// After an ESC inside such a long string.
     LongStringEscape,
 }
 
@@ -116,6 +122,7 @@ impl QueryFilter {
         }
     }
 
+    /// Holds `byte` back and enters `state`. A sequence that has grown too long to be a query is passed on instead.
     fn hold(&mut self, byte: u8, state: State, out: &mut Vec<u8>) {
         self.held.push(byte);
         self.state = state;
@@ -128,6 +135,7 @@ impl QueryFilter {
         }
     }
 
+    /// Passes on the held bytes and then `byte`.
     fn pass(&mut self, byte: u8, out: &mut Vec<u8>) {
         self.held.push(byte);
         self.release(out);
@@ -143,10 +151,11 @@ impl QueryFilter {
         self.state = State::Ground;
     }
 
+    /// Drops or passes on a complete control string. `byte` is the end of its terminator, which is BEL or `ESC \`.
     fn end_string(&mut self, byte: u8, kind: u8, out: &mut Vec<u8>) {
         self.held.push(byte);
-        let body_end = if byte == 0x07 { 1 } else { 2 };
-        let body = &self.held[2..self.held.len() - body_end];
+        let terminator_len = if byte == 0x07 { 1 } else { 2 };
+        let body = &self.held[2..self.held.len() - terminator_len];
         if is_string_query(kind, body) { self.drop_held() } else { self.release(out) }
     }
 }

@@ -16,8 +16,11 @@ pub(crate) struct ProjectJson {
     path: String,
     command: Vec<String>,
     max_runners: u32,
+    /// The project's relative share of a full cluster.
     weight: u32,
+    /// The number of live runners.
     runners: u32,
+    /// The kind of agent program of its sessions; empty if that is inferred from the command.
     #[serde(skip_serializing_if = "String::is_empty")]
     agent: String,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -26,6 +29,7 @@ pub(crate) struct ProjectJson {
     description: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     quotas: Vec<serde_json::Value>,
+    /// The minimum isolation of its runners, unless that is the default, `process`.
     #[serde(skip_serializing_if = "Option::is_none")]
     isolation: Option<&'static str>,
 }
@@ -65,6 +69,7 @@ fn table(projects: &[v1::Project], verbose: bool) -> Table {
         headers.extend(["AGE", "WEIGHT", "ZONE", "DESCRIPTION", "ISOLATION"]);
     }
     headers.push("COMMAND");
+    // A complete table is never truncated to fit the terminal.
     let mut table = Table::new(&headers).complete(verbose);
     for project in projects {
         let command = super::runner::command_line(&project.command);

@@ -14,7 +14,7 @@ use crate::reply::{Code, Rejected, Reply};
 use crate::runner::RunnerRecord;
 use crate::tx::Tx;
 
-/// Moves an orphan into a project, whose quota it counts against from then on. It stays where it is and runs on.
+/// Moves an orphan into a project. From then on the runner counts against that project's quota. It keeps running on its host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct AdoptRunner {
     /// Id, unique id prefix or name.
@@ -56,6 +56,7 @@ impl CommandHandler for AdoptRunner {
         let runner = RunnerRecord { project: self.project.clone(), name, reason: String::new(), ..runner };
         tx.runner_event(EventKind::RunnerAdopted, &runner, "");
         tx.put_runner(runner);
+        // Adoption has no reply of its own. It uses that of a restart, which holds only the id of the runner.
         Ok(Success { reply: Reply::Restarted(id), stored: StoredReply::Restarted(id) })
     }
 }
@@ -124,8 +125,8 @@ mod tests {
     fn names_and_quotas_hold_for_orphans_too() {
         let mut lab = Lab::new();
         let unknown_runner = orphan(&mut lab);
-        let mine = lab.launch("web", 1)[0];
-        let name = lab.state.runner(mine).unwrap().name.to_string();
+        let launched = lab.launch("web", 1)[0];
+        let name = lab.state.runner(launched).unwrap().name.to_string();
         assert_eq!(adopt(&mut lab, unknown_runner, None).unwrap_err().code, Code::QuotaReached);
         lab.set_quota("web", 2).unwrap();
         assert_eq!(adopt(&mut lab, unknown_runner, Some(&name)).unwrap_err().code, Code::NameTaken);

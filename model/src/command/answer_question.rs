@@ -19,8 +19,9 @@ const ANSWER_SOURCES: [&str; 6] = ["api", "cli", "web", "message", "mcp", "acp"]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct AnswerQuestion {
     pub id: String,
-    /// One of the question's choices in any letter case, or its number from 1; may be empty with a text.
+    /// One of the question's choices in any letter case, or that choice's number, counted from 1. It may be empty if `text` is not.
     pub choice: String,
+    /// A free-text answer, or the explanation that goes with a denial.
     pub text: String,
     /// How the answer arrived: one of [`ANSWER_SOURCES`].
     pub through: String,
@@ -78,6 +79,8 @@ impl CommandHandler for AnswerQuestion {
 }
 
 impl AnswerQuestion {
+    /// Validates the answer and returns the label of the choice. A text without a choice is a free-text answer if the question offers
+    /// options, and otherwise a denial.
     fn choice_among(&self, asked: &QuestionContent) -> Result<String, Rejected> {
         if self.text.len() > QUESTION_BYTES_MAX || self.text.contains('\0') {
             let message = format!("the text has over {QUESTION_BYTES_MAX} bytes, or a zero byte");

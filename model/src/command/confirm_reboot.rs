@@ -27,6 +27,7 @@ pub struct ConfirmReboot {
     pub host_epoch: Epoch,
     /// How long the leader has had no renewal of that host epoch, measured by its own clock and within its term.
     pub waited_ms: u64,
+    /// The runners to end, each with the epoch that ran under the earlier boot.
     pub runners: Vec<Covered>,
 }
 
@@ -37,45 +38,48 @@ impl CommandHandler for ConfirmReboot {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         check_runner_count(&self.runners)?;
-        let host = tx.state().host(self.host).filter(|host| self.is_waited_for(tx, host));
+        let host = tx.state().host(self.host).filter(|host| self.awaits_confirmation(tx, host));
         let Some(host) = host.cloned() else {
             let message = format!("no reboot after host epoch {} waits to be confirmed", self.host_epoch);
             return Err(Rejected::new(Code::Fenced, message, "the leader looks again by itself"));
         };
         let (mut covered, mut refused) = (Vec::new(), Vec::new());
-        for named in &self.runners {
-            match self.check_runner(tx, &host, named) {
+        for listed in &self.runners {
+            match self.check_runner(tx, &host, listed) {
                 Ok(runner) => {
                     close_epoch(tx, runner, HOST_REBOOTED);
-                    covered.push(*named);
+                    covered.push(*listed);
                 }
-                Err(reason) => refused.push(RefusedCoverage { runner: named.runner, reason: reason.into() }),
+                Err(reason) => refused.push(RefusedCoverage { runner: listed.runner, reason: reason.into() }),
             }
         }
         if reboot_waiting(tx.state(), self.host).is_empty() {
             tx.put_host(HostRecord { rebooted: None, ..host });
         }
+        // The reply has the same form as that of a fence: `covered` lists the runners that were ended.
         Ok(Success::done(Reply::Fenced { covered, refused }))
     }
 }
 
 impl ConfirmReboot {
-    fn is_waited_for(&self, tx: &Tx<'_>, host: &HostRecord) -> bool {
+    /// Whether `host` has an unconfirmed reboot that ended the host epoch which this command names.
+    fn awaits_confirmation(&self, tx: &Tx<'_>, host: &HostRecord) -> bool {
         if tx.state().is_at(VERSION_6) {
             return earlier_boots(tx.state(), host).contains(&self.host_epoch);
         }
         host.rebooted.is_some_and(|reboot| reboot.old == self.host_epoch)
     }
 
+    /// Returns the runner if this confirmation may end it, and otherwise the code that says why not.
     fn check_runner(
         &self,
         tx: &Tx<'_>,
         host: &HostRecord,
-        named: &Covered,
+        listed: &Covered,
     ) -> Result<RunnerRecord, &'static str> {
         let state = tx.state();
-        let runner = state.runner(named.runner).filter(|runner| {
-            runner.epoch == Some(named.epoch)
+        let runner = state.runner(listed.runner).filter(|runner| {
+            runner.epoch == Some(listed.epoch)
                 && runner.host == Some(self.host)
                 && earlier_boot(state, runner) == Some(self.host_epoch)
         });
@@ -99,6 +103,7 @@ mod tests {
     use crate::query::{self, DesiredWant};
     use crate::{Command, EventKind, Exit, Lost, RunnerId, RunnerState};
 
+    /// A cluster with a host that runs one `keep` runner and one `stop` runner. Returns the host and the runners in that order.
     fn lab() -> (Lab, HostId, RunnerId, RunnerId) {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
@@ -136,11 +141,11 @@ mod tests {
         lab.connect_seen(a, "boot-a2", 2, Some(before_all), vec![]);
         for runner in [kept, stopped] {
             assert_eq!(lab.state.runner(runner).unwrap().lost, Some(Lost::HostRebooted));
-            let (_, line) = query::desired_of(&lab.state, runner).unwrap();
-            assert_eq!(line.want, DesiredWant::Gone, "P2: nobody executes it again");
+            let (_, desired) = query::desired_of(&lab.state, runner).unwrap();
+            assert_eq!(desired.want, DesiredWant::Gone, "P2: nobody executes it again");
         }
-        let (_, line) = query::desired_of(&lab.state, starting).unwrap();
-        assert_eq!(line.want, DesiredWant::Run, "nobody has seen that run");
+        let (_, desired) = query::desired_of(&lab.state, starting).unwrap();
+        assert_eq!(desired.want, DesiredWant::Run, "nobody has seen that run");
         assert_eq!(lab.confirm_reboot(a, HOLD_WAITED).unwrap().len(), 2);
     }
 

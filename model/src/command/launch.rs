@@ -43,6 +43,7 @@ pub struct Launch {
     pub no_queue: bool,
 }
 
+/// The part of a launch that is the same in every attempt.
 #[derive(Serialize)]
 pub(super) struct WithoutIds<'a> {
     project: &'a ProjectName,
@@ -101,25 +102,26 @@ impl CommandHandler for Launch {
 }
 
 impl Launch {
-    /// Launches on behalf of `person`, who for a schedule is its creator instead of the entry's sender.
+    /// Launches on behalf of `person`. That is the entry's sender or, for a scheduled launch, the creator of the schedule.
     pub(super) fn apply_for(&self, tx: &mut Tx<'_>, person: &Actor) -> CommandResult {
         let project = known_project(tx.state(), &self.project)?.clone();
         self.check_ids(tx)?;
         let (spec, pinned) = self.complete_spec(tx, &project)?;
         crate::spending::check_launch(tx, person, &self.project, &spec, self.no_queue)?;
         let names = self.names(tx, project)?;
-        let admitted = self.admit(tx)?;
+        let admitted = self.count_admitted(tx)?;
+        // The quotas on CPU and memory may allow fewer runners than were admitted.
         let fitting =
             crate::quota::count_within_quotas(tx.state(), &self.project, &spec, admitted, self.no_queue)?;
         let queued = self.why_queued(tx, &spec, pinned, fitting)?;
         let spec = Arc::new(spec);
-        for (at, (id, name)) in self.ids.iter().zip(names).enumerate() {
-            let admitted = at < admitted;
-            let reason = if at < fitting { queued.unplaced } else { QUOTA_REACHED };
-            self.create(tx, *id, name, Arc::clone(&spec), pinned, admitted, (at, reason, person));
+        for (ordinal, (id, name)) in self.ids.iter().zip(names).enumerate() {
+            let admitted = ordinal < admitted;
+            let reason = if ordinal < fitting { queued.wait_reason } else { QUOTA_REACHED };
+            self.create(tx, *id, name, Arc::clone(&spec), pinned, admitted, (ordinal, reason, person));
         }
         let runners = self.ids.clone();
-        let queued = queued.shown(fitting < runners.len()).to_owned();
+        let queued = queued.reason_for_reply(fitting < runners.len()).to_owned();
         Ok(Success::launched(runners, queued))
     }
 
@@ -212,7 +214,7 @@ impl Launch {
     }
 
     /// How many of the runners get a quota place.
-    fn admit(&self, tx: &Tx<'_>) -> Result<usize, Rejected> {
+    fn count_admitted(&self, tx: &Tx<'_>) -> Result<usize, Rejected> {
         if !self.spec.god.is_empty() {
             return Ok(self.ids.len());
         }
@@ -232,27 +234,28 @@ impl Launch {
         Ok(places.min(self.ids.len()))
     }
 
+    /// Says why the runners will have to wait for a host, if they will. With `no_queue`, having to wait is an error.
     fn why_queued(
         &self,
         tx: &Tx<'_>,
         spec: &RunnerSpec,
         pinned: Option<HostId>,
-        admitted: usize,
+        count: usize,
     ) -> Result<Queued, Rejected> {
         let need = Need::of_spec(spec, pinned);
-        let unplaced = match estimate_capacity(tx.state(), &need, admitted) {
+        let wait_reason = match estimate_capacity(tx.state(), &need, count) {
             Capacity::Enough => "",
             Capacity::Full => Code::NoCapacity.as_str(),
             Capacity::Nowhere => Code::NoHost.as_str(),
         };
         if !self.no_queue {
-            return Ok(Queued { unplaced });
+            return Ok(Queued { wait_reason });
         }
-        if unplaced.is_empty() {
+        if wait_reason.is_empty() {
             check_all_fit(tx, &need, self.ids.len())?;
-            return Ok(Queued { unplaced });
+            return Ok(Queued { wait_reason });
         }
-        let (code, message) = if unplaced == Code::NoHost.as_str() {
+        let (code, message) = if wait_reason == Code::NoHost.as_str() {
             (Code::NoHost, "no host that is ready takes such a runner".to_owned())
         } else if fits_nowhere(tx.state().hosts(), &need) {
             (
@@ -278,7 +281,7 @@ impl Launch {
         spec: Arc<RunnerSpec>,
         pinned: Option<HostId>,
         admitted: bool,
-        (at, reason, person): (usize, &str, &Actor),
+        (ordinal, reason, person): (usize, &str, &Actor),
     ) {
         let retry = Retry::of(spec.restart);
         let launched_in = tx.state().cluster().map(|cluster| cluster.incarnation.n);
@@ -309,7 +312,7 @@ impl Launch {
             created_by: person.clone(),
             request_id: tx.request_id,
             // Bounded by LAUNCH_COUNT_MAX.
-            ordinal: at as u32,
+            ordinal: ordinal as u32,
             stop_request_id: None,
             restarts: 0,
             settled: true,
@@ -319,6 +322,7 @@ impl Launch {
             marks: Marks::default(),
         };
         tx.runner_event(EventKind::RunnerLaunched, &runner, "");
+        // If the runner has a session, it becomes the owner of that session.
         let runner = owner::take(tx, runner);
         crate::quota::record_launch(tx, &runner);
         if !reason.is_empty() {
@@ -343,12 +347,12 @@ fn check_all_fit(tx: &Tx<'_>, need: &Need<'_>, wanted: usize) -> Result<(), Reje
 
 /// Why runners within the quota have to wait; empty = they do not.
 struct Queued {
-    unplaced: &'static str,
+    wait_reason: &'static str,
 }
 
 impl Queued {
-    fn shown(&self, over_quota: bool) -> &'static str {
-        if over_quota { QUOTA_REACHED } else { self.unplaced }
+    fn reason_for_reply(&self, over_quota: bool) -> &'static str {
+        if over_quota { QUOTA_REACHED } else { self.wait_reason }
     }
 }
 

@@ -7,9 +7,10 @@ use crate::reply::Reply;
 use crate::session::PROGRAM_FEATURE;
 use crate::tx::Tx;
 
+/// The most programs that are recorded for one host. Further ones are ignored.
 const PROGRAMS_MAX: usize = 128;
 
-/// Replaces the host's features (the words that describe its abilities) that begin with `program:`.
+/// A host's features are words that describe its abilities. This command replaces those that begin with `program:`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NotePrograms {
     pub host: HostId,

@@ -12,8 +12,10 @@ use crate::tx::Tx;
 /// Parks all of the victims or none, and records their host as the one intended for `runner`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Preempt {
+    /// The waiting runner that needs the capacity.
     pub runner: RunnerId,
     pub host: HostId,
+    /// The runners on `host` whose sessions are to be parked.
     pub victims: Vec<RunnerId>,
 }
 
@@ -31,13 +33,16 @@ impl CommandHandler for Preempt {
             let runner = tx.state().runner(*id).filter(|runner| runner.host == Some(self.host));
             let runner = runner.cloned().ok_or_else(|| outdated(*id))?;
             let victim = Victim::of(tx.state(), &runner, tx.now());
-            let (reason, request) = match victim.filter(|it| it.yields_to(&runner, waiting.spec.priority)) {
+            let yielding = victim.filter(|victim| victim.yields_to(&runner, waiting.spec.priority));
+            let (reason, request) = match yielding {
+                // The session's next model request already waits for a budget; `request` is its cost.
                 Some(Victim::Blocked(request)) => (Reason::Budget, request),
                 Some(Victim::Idle) => (Reason::Preempted, Cost::default()),
                 Some(Victim::Busy) | None => return Err(outdated(*id)),
             };
             park(tx, runner, Parked { reason, room_for: Some(self.runner), request });
         }
+        // `nominated` is the host on which room was made for this runner.
         waiting.marks.nominated = Some(self.host);
         tx.put_runner(waiting);
         Ok(Success::done(Reply::Done))

@@ -36,12 +36,13 @@ pub enum Joiner {
         name: Option<HostName>,
         /// Merged with the token's labels, which take precedence.
         labels: Labels,
-        /// 0 = [`crate::host::SLOTS_DEFAULT`].
+        /// The host's capacity; a runner takes one slot by default. 0 = [`crate::host::SLOTS_DEFAULT`].
         slots: u32,
     },
     /// The command allocates the node's id.
     Node {
         addresses: NodeAddresses,
+        /// The release of the node's program.
         version: String,
         /// The newest cluster version that its program can apply (rule P22 in docs/protocol.md).
         max_version: u32,
@@ -88,17 +89,17 @@ impl CommandHandler for RedeemToken {
         if tx.now() >= token.expires_at {
             return Err(unusable(Code::TokenExpired, &token, "has expired"));
         }
-        let reserved = reserved(tx.state(), &self.spki).cloned();
+        let reserved_key = reserved(tx.state(), &self.spki).cloned();
         let (identity, name) = match &self.joiner {
             Joiner::Host { id, name, labels, slots } => {
-                self.host(tx, &token, *id, name.clone(), labels, *slots)?
+                self.add_host(tx, &token, *id, name.clone(), labels, *slots)?
             }
             Joiner::Node { addresses, version, max_version } => {
-                self.node(tx, addresses, version, *max_version)?
+                self.add_node(tx, addresses, version, *max_version)?
             }
-            Joiner::User { name } => self.user(tx, &token, name.clone())?,
+            Joiner::User { name } => self.add_user(tx, &token, name.clone())?,
         };
-        match reserved {
+        match reserved_key {
             Some(key) if key.identity == identity => {
                 tx.put(Row::Key(KeyRecord { token: Some(token.id), ..key }));
             }
@@ -148,7 +149,8 @@ impl RedeemToken {
         Ok(Some(Reply::Redeemed { identity: identity.clone(), name }))
     }
 
-    fn host(
+    /// Writes the host's row, and returns its identity and name. `add_node` and `add_user` do the same for their joiners.
+    fn add_host(
         &self,
         tx: &mut Tx<'_>,
         token: &TokenRecord,
@@ -190,11 +192,12 @@ impl RedeemToken {
         if tx.state().is_at(VERSION_6) {
             repin_runners(tx, id, &name);
         }
+        // The lease of a cluster's only host never expires, so the number of hosts matters.
         update_sole_host_lease(tx);
         Ok((Actor::Host(id), name.to_string()))
     }
 
-    fn node(
+    fn add_node(
         &self,
         tx: &mut Tx<'_>,
         addresses: &NodeAddresses,
@@ -227,7 +230,7 @@ impl RedeemToken {
         Ok((Actor::Node(id), id.to_string()))
     }
 
-    fn user(
+    fn add_user(
         &self,
         tx: &mut Tx<'_>,
         token: &TokenRecord,
@@ -259,12 +262,12 @@ impl RedeemToken {
 /// Moves runners that are pinned to a removed host of the same name to the new host. A reinstalled machine joins under its old name, and
 /// the user meant that machine.
 fn repin_runners(tx: &mut Tx<'_>, id: HostId, name: &HostName) {
-    let before = |host: &&HostRecord| host.state == HostState::Removed && host.name == *name;
-    let before: BTreeSet<_> = tx.state().hosts().filter(before).map(|host| Some(host.id)).collect();
-    if before.is_empty() {
+    let is_predecessor = |host: &&HostRecord| host.state == HostState::Removed && host.name == *name;
+    let old_ids: BTreeSet<_> = tx.state().hosts().filter(is_predecessor).map(|host| Some(host.id)).collect();
+    if old_ids.is_empty() {
         return;
     }
-    let pinned = tx.state().runners().filter(|runner| before.contains(&runner.pinned));
+    let pinned = tx.state().runners().filter(|runner| old_ids.contains(&runner.pinned));
     for runner in pinned.cloned().collect::<Vec<_>>() {
         tx.put_runner(RunnerRecord { pinned: Some(id), ..runner });
     }
@@ -346,10 +349,10 @@ mod tests {
         let (waiting, ended) = (pinned(), pinned());
         lab.kill(&[ended], false).unwrap();
         lab.remove_host("a").unwrap();
-        let again = lab.host("a", 4);
-        lab.assign(waiting, again).unwrap();
+        let reinstalled = lab.host("a", 4);
+        lab.assign(waiting, reinstalled).unwrap();
         lab.restart(ended).unwrap();
-        lab.assign(ended, again).unwrap();
+        lab.assign(ended, reinstalled).unwrap();
     }
 
     #[test]

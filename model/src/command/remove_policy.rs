@@ -28,7 +28,7 @@ impl CommandHandler for RemovePolicy {
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let Some(project) = tx.state().policy(&self.id).map(|rule| rule.project.clone()) else {
+        let Some(project) = tx.state().policy(&self.id).map(|policy| policy.project.clone()) else {
             let message = format!("there is no policy {:?}", truncate_text(&self.id));
             return Err(Rejected::new(
                 Code::PolicyNotFound,
@@ -37,6 +37,7 @@ impl CommandHandler for RemovePolicy {
             ));
         };
         tx.remove(RowKey::Policy(self.id.clone()));
+        // A policy need not be limited to one project.
         match project {
             Some(project) => tx.project_event(EventKind::PolicyRemoved, &project, &self.id),
             None => tx.event(EventKind::PolicyRemoved, &self.id),

@@ -27,10 +27,11 @@ use crate::tx::Tx;
 /// The restart policy's decision about an end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Next {
-    /// It stays ended.
+    /// The runner stays ended.
     StaysEnded,
-    /// It stays ended, since its command failed too often in a row.
+    /// The runner stays ended, since its command failed too often in a row.
     GaveUp,
+    /// The runner is queued again.
     Again {
         /// The number of consecutive restarts, including this one.
         attempts: u32,
@@ -43,7 +44,7 @@ enum Next {
 enum ExitKind {
     Success,
     Failure,
-    /// Its host stopped it after too long without contact. That is not the command's fault, so it restarts elsewhere (rule P9).
+    /// The host stopped the command after too long without contact. That is not the command's fault, so it restarts elsewhere (rule P9).
     Expired,
     /// Something other than the command itself ended it.
     External,
@@ -67,19 +68,21 @@ fn exit_kind(state: RunnerState, exit: Option<&Exit>) -> ExitKind {
 }
 
 /// What follows when the host has reported an epoch's end and nothing of its process tree is left.
-fn next(runner: &RunnerRecord, state: RunnerState, exit: Option<&Exit>, now: Millis) -> Next {
+fn decide(runner: &RunnerRecord, state: RunnerState, exit: Option<&Exit>, now: Millis) -> Next {
     let Some(retry) = runner.retry.as_ref().filter(|_| runner.want == Want::Run) else {
         return Next::StaysEnded;
     };
+    // A runner that ran long enough starts its count of restarts anew.
     let stable = now.since(retry.placed_at) >= STABLE_MS;
-    let before = if stable { 0 } else { retry.attempts };
-    let again = Next::Again { attempts: before.saturating_add(1), delay_ms: backoff(before) };
+    let earlier_attempts = if stable { 0 } else { retry.attempts };
+    let again =
+        Next::Again { attempts: earlier_attempts.saturating_add(1), delay_ms: backoff(earlier_attempts) };
     match (runner.spec.restart, exit_kind(state, exit)) {
         (RestartPolicy::Never, _) | (_, ExitKind::External) => Next::StaysEnded,
-        (_, ExitKind::Expired) => Next::Again { attempts: before, delay_ms: 0 },
+        (_, ExitKind::Expired) => Next::Again { attempts: earlier_attempts, delay_ms: 0 },
         (RestartPolicy::Always, _) => again,
         (RestartPolicy::OnFailure, ExitKind::Success) => Next::StaysEnded,
-        (RestartPolicy::OnFailure, ExitKind::Failure) if before >= RESTARTS_MAX => Next::GaveUp,
+        (RestartPolicy::OnFailure, ExitKind::Failure) if earlier_attempts >= RESTARTS_MAX => Next::GaveUp,
         (RestartPolicy::OnFailure, ExitKind::Failure) => again,
     }
 }
@@ -88,7 +91,7 @@ fn next(runner: &RunnerRecord, state: RunnerState, exit: Option<&Exit>, now: Mil
 pub(crate) fn end_as_reported(tx: &mut Tx<'_>, runner: RunnerRecord, mut how: End) {
     let clean = how.settled && how.exit.as_ref().is_none_or(|exit| exit.leftovers.is_empty());
     let decision = if clean && !runner.restart_wanted {
-        next(&runner, how.state, how.exit.as_ref(), tx.now())
+        decide(&runner, how.state, how.exit.as_ref(), tx.now())
     } else {
         Next::StaysEnded
     };
@@ -102,10 +105,11 @@ pub(crate) fn end_as_reported(tx: &mut Tx<'_>, runner: RunnerRecord, mut how: En
     admit_waiting(tx, &project);
 }
 
-/// Handles the late proof that no process is left of a runner reported as ended (rule P15): now its restart policy may apply.
+/// Handles a runner that was reported as ended earlier, and is only now proven to have no process left (rule P15). Its restart policy
+/// may now apply.
 pub(crate) fn settled_late(tx: &mut Tx<'_>, runner: RunnerRecord) {
     let name_free = tx.state().live_runner_named(&runner.name).is_none();
-    let decision = next(&runner, runner.state, runner.exit.as_deref(), tx.now());
+    let decision = decide(&runner, runner.state, runner.exit.as_deref(), tx.now());
     let id = runner.id;
     tx.put_runner(runner);
     if let Next::Again { attempts, delay_ms } = decision
@@ -148,19 +152,19 @@ pub(crate) fn end(tx: &mut Tx<'_>, runner: RunnerRecord, how: End) {
 }
 
 /// Ends an epoch whose end no host reported, but which is proven or which an operator has declared (rules P8, P15). An epoch that had
-/// already ended becomes settled. A `stop` runner is queued again at once, unless it was asked to stop (rule P9). After a fence, so is a
-/// runner that was never reported running (rule P10).
+/// already ended becomes settled. A `stop` runner is queued again at once, unless it was asked to stop (rule P9). After a fence, a
+/// runner that was never reported running is queued again too (rule P10).
 pub(crate) fn close_epoch(tx: &mut Tx<'_>, runner: RunnerRecord, reason: &str) {
-    let starting = reason == HOST_FENCED && runner.state == RunnerState::Starting;
-    let again = starting || runner.on_disconnect == OnDisconnect::Stop;
+    let fenced_while_starting = reason == HOST_FENCED && runner.state == RunnerState::Starting;
+    let again = fenced_while_starting || runner.on_disconnect == OnDisconnect::Stop;
     if !runner.is_live() {
         tx.put_runner(RunnerRecord { settled: true, ..runner });
         return;
     }
     let restart_wanted = runner.restart_wanted || (again && runner.want == Want::Run);
     let exit = Some(Exit { reason: reason.to_owned(), ..Exit::default() });
-    let end_of = End { state: RunnerState::Failed, exit, reason: reason.to_owned(), settled: true };
-    end(tx, RunnerRecord { restart_wanted, ..runner }, end_of);
+    let how = End { state: RunnerState::Failed, exit, reason: reason.to_owned(), settled: true };
+    end(tx, RunnerRecord { restart_wanted, ..runner }, how);
 }
 
 /// Handles a runner whose host has a new boot id. That suggests that its processes are gone, but the id may come from a clone of the
@@ -180,6 +184,7 @@ pub(crate) fn end_by_reboot(tx: &mut Tx<'_>, runner: RunnerRecord) {
 
 /// `stratavore kill` of one runner.
 pub(crate) fn kill(tx: &mut Tx<'_>, runner: RunnerRecord, force: bool) {
+    // The last argument says whether the runner is settled.
     let ended = |state, reason: &str, settled| End { state, exit: None, reason: reason.into(), settled };
     // Remember the request id, so that a retry of the kill finds this runner.
     let runner = RunnerRecord { stop_request_id: tx.request_id.or(runner.stop_request_id), ..runner };
@@ -213,8 +218,8 @@ pub(crate) fn release_from_removed_host(tx: &mut Tx<'_>, runner: RunnerRecord) {
     }
 }
 
-/// Called when the cluster is raised to version 6. Runners that are on a host then will end under the new rules, so this adds the data that
-/// those rules need.
+/// Called when the cluster is raised to version 6. Runners that are on a host at that moment will end under the new rules, so this adds the
+/// data that those rules need.
 pub(crate) fn migrate_to_version_6(tx: &mut Tx<'_>) {
     let now = tx.now();
     let on_hosts: Vec<_> = tx.state().runners().filter(|r| r.occupies().is_some()).cloned().collect();
@@ -224,7 +229,7 @@ pub(crate) fn migrate_to_version_6(tx: &mut Tx<'_>) {
         let decision = if runner.is_live() {
             Next::StaysEnded
         } else {
-            next(&runner, runner.state, runner.exit.as_deref(), now)
+            decide(&runner, runner.state, runner.exit.as_deref(), now)
         };
         let retry = match (decision, &runner.retry) {
             (Next::Again { attempts, delay_ms }, Some(retry)) => {

@@ -33,9 +33,11 @@ pub const PENDING_OF_SESSION_MAX: usize = 32;
 pub const PENDING_MAX: usize = 10_000;
 /// How many closed questions are kept, so that someone who answers too late can be told what happened.
 pub const CLOSED_KEPT: usize = 1000;
+/// Limits on the number of choices of a question, and on the size of a choice or a tool name.
 const CHOICES_MAX: usize = 16;
 const LABEL_BYTES_MAX: usize = 200;
 
+/// Choices of a question that asks for a permission.
 pub const ALLOW: &str = "allow";
 pub const DENY: &str = "deny";
 pub const ALWAYS: &str = "always";
@@ -47,13 +49,16 @@ pub const PLAN: &str = "plan";
 pub const TERMINAL: &str = "terminal";
 /// The source of an answer that a policy gave.
 pub const POLICY: &str = "policy";
+/// Reasons for which a question is closed without an answer.
 pub(crate) const WITHDRAWN: &str = "the program took it back, or it was dismissed at the terminal";
 pub(crate) const EPOCH_OVER: &str = "the session has ended or moved";
 
 /// What a program asks.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct QuestionContent {
+    /// [`TOOL`], [`OPTIONS`], [`PLAN`] or [`TERMINAL`].
     pub kind: String,
+    /// The name of the tool that the program wants to use, if any.
     pub tool: String,
     pub text: String,
     /// Whether the text was truncated; the host has all of it.
@@ -124,6 +129,7 @@ impl QuestionRecord {
         self.answer.is_none() && self.closed.is_none()
     }
 
+    /// The state as users see it. `sent` means that there is an answer, but the program has not confirmed it yet.
     #[must_use]
     pub fn state(&self) -> &'static str {
         match (&self.closed, &self.answer) {

@@ -1,7 +1,8 @@
 //! Whether more runners fit the quotas on runners, CPU and memory. The scheduler's planning, its explanations and the final check of a
 //! placement all use this code, so they cannot disagree.
 //!
-//! Arrays of three amounts are indexed by [`Resource`]. A runner that requested no CPU or memory counts as a default amount, its share.
+//! Arrays of three amounts are indexed by [`Resource`]. A runner counts as the CPU and memory that it requested, but at least as a
+//! default amount, its share.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,41 +16,42 @@ use crate::state::State;
 #[derive(Debug, Clone)]
 pub struct Usage<'a> {
     state: &'a State,
-    taken: [u128; 3],
-    taken_by: BTreeMap<&'a ProjectName, [u128; 3]>,
+    /// What the runners that are about to be placed count as, in total and by project.
+    planned: [u128; 3],
+    planned_by_project: BTreeMap<&'a ProjectName, [u128; 3]>,
 }
 
 impl<'a> Usage<'a> {
     #[must_use]
     pub fn of(state: &'a State) -> Self {
-        Self { state, taken: [0; 3], taken_by: BTreeMap::new() }
+        Self { state, planned: [0; 3], planned_by_project: BTreeMap::new() }
     }
 
-    /// Counts one more runner.
+    /// Counts one more runner that is about to be placed.
     pub fn take(&mut self, project: &'a ProjectName, spec: &RunnerSpec) {
         let counted = share(self.state, project, spec).counted(spec);
-        for sums in [&mut self.taken, self.taken_by.entry(project).or_default()] {
+        for sums in [&mut self.planned, self.planned_by_project.entry(project).or_default()] {
             *sums = std::array::from_fn(|at| sums[at] + counted[at]);
         }
     }
 
-    /// A quota that `count` more runners with this spec would exceed, preferring one that they could never fit.
+    /// A quota that `count` more runners with this spec would exceed. If there are several, a permanent excess is preferred.
     #[must_use]
     pub fn excess(&self, project: &ProjectName, spec: &RunnerSpec, count: usize) -> Option<Excess> {
         let rules = ApplicableQuotas::of(self.state, project, spec).filter(|_| count > 0)?;
-        let each = rules.share(spec).counted(spec);
+        let per_runner = rules.share(spec).counted(spec);
         let exceeded = rules.limits().filter_map(|(scope, resource, limit)| {
             let at = resource as usize;
             let used = match scope {
-                Scope::Global => self.state.quota_use(None)[at] + self.taken[at],
+                Scope::Global => self.state.quota_use(None)[at] + self.planned[at],
                 _ => {
                     self.state.quota_use(Some(project))[at]
-                        + self.taken_by.get(project).map_or(0, |taken| taken[at])
+                        + self.planned_by_project.get(project).map_or(0, |planned| planned[at])
                 }
             };
-            let (needed, limit) = (each[at] * count as u128, u128::from(limit));
+            let (needed, limit) = (per_runner[at] * count as u128, u128::from(limit));
             // Runners that need not start together can run one after another, so only one has to fit at a time.
-            let at_once = if spec.together { needed } else { each[at] };
+            let at_once = if spec.together { needed } else { per_runner[at] };
             (used + needed > limit).then(|| Excess {
                 scope,
                 resource,
@@ -72,7 +74,9 @@ pub struct Excess {
     project: ProjectName,
     limit: u128,
     used: u128,
+    /// What all the new runners need together.
     needed: u128,
+    /// How much of `needed` has to be free at the same time.
     at_once: u128,
 }
 
@@ -94,6 +98,7 @@ impl Excess {
         }
     }
 
+    /// Says by how much the quota is exceeded, for messages.
     #[must_use]
     pub fn cause(&self) -> String {
         let [limit, used, needed, at_once] =
@@ -105,6 +110,7 @@ impl Excess {
         }
     }
 
+    /// Says what the user can do about it, for messages.
     #[must_use]
     pub fn remedy(&self) -> String {
         let (name, less) = (self.resource.name(), if self.is_permanent() { "ask for less, or " } else { "" });

@@ -74,7 +74,7 @@ impl RunnerState {
     #[must_use]
     pub const fn may_become(self, next: Self) -> bool {
         match (self, next) {
-            // Placement, kill while queued.
+            // The runner is placed on a host, or killed while it is queued.
             (Self::Pending, Self::Starting | Self::Terminated)
             // The host's first report about it.
             | (Self::Starting, Self::Running | Self::Paused | Self::Stopping)

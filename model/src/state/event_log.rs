@@ -1,5 +1,5 @@
-//! What the state knows of the event log. It has only a row for each segment, a run of consecutive events; the `raft` crate stores the
-//! events themselves.
+//! What the state knows of the event log. A segment is a run of consecutive events, and the state has one row for each segment. The
+//! `raft` crate stores the events themselves.
 
 use super::State;
 use crate::event::SegmentRecord;
@@ -40,7 +40,8 @@ impl State {
     /// The next segment to trim automatically. Events stay until they are exported, and the last exported one stays too, since it proves
     /// to a resuming exporter that nothing is missing.
     pub(crate) fn next_segment_to_trim(&self) -> Option<SegmentRecord> {
-        let is_exported = |segment: &SegmentRecord| self.history().is_none_or(|h| segment.last < h.upto);
+        let is_exported =
+            |segment: &SegmentRecord| self.history().is_none_or(|exported| segment.last < exported.upto);
         self.oldest_full_segment().filter(is_exported)
     }
 }

@@ -3,7 +3,10 @@
 //!
 //! A project may have only so many runners at once; a runner that counts towards that limit is `admitted` and holds a quota place. A slot
 //! is a unit of a host's capacity; a runner takes one by default. An ended runner is settled once it is proven that none of its processes
-//! is left. A parked session has released its host, and resumes later. A host is unlisted from a restore until it has reported its runners.
+//! is left. A parked session has released its host, and resumes later. After a restore, a host is unlisted until it has reported its
+//! runners. A cordoned host takes no new runners.
+//!
+//! In every function here, `adding` is true to add a row to the indexes and false to remove it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,8 +35,9 @@ pub(super) struct Index {
     pub(super) loads: BTreeMap<HostId, HostLoad>,
     /// Shared resources held by runners on hosts.
     pub(super) shared: Amounts,
-    /// For the key of each placement group, the hosts that have runners of that group.
+    /// The hosts that have runners of each placement group, by the group's key.
     pub(super) group_hosts: BTreeMap<u64, BTreeSet<HostId>>,
+    /// The pending runners with a quota place, in queue order. `queued_slots` is the sum of their slots.
     pub(super) queue: BTreeSet<(QueuePlace, RunnerId)>,
     pub(super) queued_slots: u64,
     /// The runners, CPU and memory that all placed runners count as in quotas.
@@ -44,15 +48,20 @@ pub(super) struct Index {
     pub(super) nominated: BTreeSet<RunnerId>,
     /// Deadlines of placed runners that have not been asked to stop.
     pub(super) deadlines: BTreeSet<(Millis, RunnerId)>,
+    /// The number of ended runners.
     pub(super) ended: usize,
+    /// The ended runners that are settled, ordered by the time of their end.
     pub(super) ended_settled: BTreeSet<(Millis, RunnerId)>,
+    /// The number of runners in each [`ShownState`].
     pub(super) counts: [u32; ShownState::ALL.len()],
     pub(super) hosts_by_name: BTreeMap<HostName, HostId>,
     /// The hosts that are ready and not cordoned, ordered by free slots.
     pub(super) placeable: BTreeSet<(u32, HostId)>,
+    /// The sum of the free slots of the placeable hosts.
     pub(super) free_slots: u64,
     pub(super) unlisted: BTreeSet<HostId>,
     pub(super) keys_by_identity: BTreeSet<(Actor, SpkiHash)>,
+    /// The rows by which retried requests are recognised, oldest first. The `Uuid` is the request id.
     pub(super) dedup_order: BTreeSet<(Millis, Actor, Uuid)>,
     pub(super) events: EventTotals,
     /// For each project, the number of its lines in the bill and the sum of their tokens. The sum is a `u128` so that it cannot overflow.
@@ -93,18 +102,18 @@ fn update_set<K: Ord + Clone, V: Ord>(map: &mut BTreeMap<K, BTreeSet<V>>, key: &
 
 /// Whether two versions of a host's row have the same entries in every index.
 fn has_same_index_entries(one: &HostRecord, other: &HostRecord) -> bool {
-    let place = |host: &HostRecord| (host.state, host.cordoned, host.unlisted, host.slots);
-    place(one) == place(other) && one.name == other.name
+    let indexed = |host: &HostRecord| (host.state, host.cordoned, host.unlisted, host.slots);
+    indexed(one) == indexed(other) && one.name == other.name
 }
 
 impl Index {
     pub(super) fn add_runner(&mut self, runner: &Arc<RunnerRecord>) {
-        self.runner(runner, true);
+        self.update_runner_sets(runner, true);
         self.counts[runner.shown_state() as usize] += 1;
         if !runner.is_live() {
             self.ended += 1;
         }
-        self.project(runner, true);
+        self.update_project(runner, true);
         if let Some(host) = runner.occupies() {
             let load = self.loads.entry(host).or_default();
             load.runners = load.runners.saturating_add(1);
@@ -122,12 +131,12 @@ impl Index {
     }
 
     pub(super) fn remove_runner(&mut self, runner: &Arc<RunnerRecord>) {
-        self.runner(runner, false);
+        self.update_runner_sets(runner, false);
         self.counts[runner.shown_state() as usize] -= 1;
         if !runner.is_live() {
             self.ended -= 1;
         }
-        self.project(runner, false);
+        self.update_project(runner, false);
         if let Some(host) = runner.occupies()
             && let Some(load) = self.loads.get_mut(&host)
         {
@@ -139,7 +148,8 @@ impl Index {
                 load.count_named(constraints, false);
                 adjust_amounts(&mut self.shared, &constraints.shared, false);
                 if let Some(group) = &constraints.group {
-                    update_set(&mut self.group_hosts, &group.key, host, load.members(group) > 0);
+                    let has_members_left = load.members(group) > 0;
+                    update_set(&mut self.group_hosts, &group.key, host, has_members_left);
                 }
             }
             if load.runners == 0 {
@@ -149,7 +159,7 @@ impl Index {
     }
 
     /// Updates the sets that contain a runner.
-    fn runner(&mut self, runner: &RunnerRecord, adding: bool) {
+    fn update_runner_sets(&mut self, runner: &RunnerRecord, adding: bool) {
         if let Some(host) = runner.occupies() {
             update_set(&mut self.runners_by_host, &host, runner.id, adding);
         }
@@ -163,7 +173,7 @@ impl Index {
                 self.queue.remove(&place);
                 self.queued_slots -= slots;
             }
-            self.back_off(runner, adding);
+            self.update_backing_off(runner, adding);
             if runner.marks.nominated.is_some() && adding {
                 self.nominated.insert(runner.id);
             } else {
@@ -189,7 +199,7 @@ impl Index {
         }
     }
 
-    fn back_off(&mut self, runner: &RunnerRecord, adding: bool) {
+    fn update_backing_off(&mut self, runner: &RunnerRecord, adding: bool) {
         let Some(until) = runner.retry.as_ref().map(|retry| retry.not_before) else { return };
         if until > Millis(0) && adding {
             self.backing_off.insert((until, runner.id));
@@ -198,7 +208,8 @@ impl Index {
         }
     }
 
-    fn project(&mut self, runner: &Arc<RunnerRecord>, adding: bool) {
+    /// Updates the quota usage of the cluster, and the entry of the runner's project.
+    fn update_project(&mut self, runner: &Arc<RunnerRecord>, adding: bool) {
         if !runner.is_live() {
             return;
         }
@@ -206,17 +217,18 @@ impl Index {
         let reserved = if pending { [0; 3] } else { runner.spec.resources() };
         let named =
             runner.spec.constraints.iter().filter(|_| !pending).flat_map(|constraints| constraints.amounts());
-        let counts = if pending { [0; 3] } else { runner.marks.share.counted(&runner.spec) };
-        let counted = |sums: [u128; 3]| {
-            std::array::from_fn(|at| if adding { sums[at] + counts[at] } else { sums[at] - counts[at] })
+        // What this runner counts as in quotas.
+        let own = if pending { [0; 3] } else { runner.marks.share.counted(&runner.spec) };
+        let adjusted = |sums: [u128; 3]| {
+            std::array::from_fn(|at| if adding { sums[at] + own[at] } else { sums[at] - own[at] })
         };
-        self.quota_use = counted(self.quota_use);
+        self.quota_use = adjusted(self.quota_use);
         if adding {
             let uses = self.projects.entry(runner.project.clone()).or_default();
             uses.live.insert(runner.id);
             adjust_amounts(&mut uses.named, named, true);
             uses.placed = std::array::from_fn(|at| uses.placed[at] + reserved[at]);
-            uses.quota_use = counted(uses.quota_use);
+            uses.quota_use = adjusted(uses.quota_use);
             if runner.admitted {
                 uses.admitted += 1;
                 if pending {
@@ -229,7 +241,7 @@ impl Index {
             uses.live.remove(&runner.id);
             adjust_amounts(&mut uses.named, named, false);
             uses.placed = std::array::from_fn(|at| uses.placed[at] - reserved[at]);
-            uses.quota_use = counted(uses.quota_use);
+            uses.quota_use = adjusted(uses.quota_use);
             if runner.admitted {
                 uses.admitted -= 1;
                 uses.queued.remove(runner);

@@ -2,8 +2,9 @@
 //! attests which runner calls. The runner then acts as the person who launched it, with that person's current role, but only in its own
 //! project.
 //!
-//! It may start chats (sessions that take lines of text instead of a terminal), send messages to them and stop them. It may not answer a
-//! session's question for permission, nor choose a command, settings or variables, since those could turn the questions off.
+//! A chat is a session that takes lines of text instead of a terminal. A runner may start chats, send messages to them and stop them. It
+//! may not answer a session's request for permission. Nor may it choose a command, settings or variables, since those could turn such
+//! requests off.
 
 use stratavore_journal::names;
 use stratavore_model::command::UseTerminal;
@@ -27,9 +28,10 @@ const MESSAGE_MARK: &[u8] = b"\x10";
 /// The size limit for a page of sessions, so that it fits into one frame of the connection to the host.
 const PAGE_BYTES_MAX: usize = 512 * 1024;
 
-/// A calling runner that is running, and was launched by a person who is a developer of its project.
+/// An authenticated runner that makes a call. It is running, and the person who launched it is a developer of the runner's project.
 #[derive(Debug)]
 pub(crate) struct RunnerCaller {
+    /// The person who launched the runner.
     who: Authorized<Operate>,
     runner: RunnerRecord,
 }
@@ -57,11 +59,12 @@ impl RunnerCaller {
     }
 
     /// Checks the spec that the runner has requested, and returns the restricted spec that is launched instead.
-    fn spec(&self, state: &State, requested: v1::RunnerSpec) -> Result<v1::RunnerSpec, Rejected> {
+    fn checked_spec(&self, state: &State, requested: v1::RunnerSpec) -> Result<v1::RunnerSpec, Rejected> {
+        // `god` would exempt the launch from quotas and budgets.
         if !requested.god.is_empty() || requested.priority > 0 {
             return Err(needs_login("use --god or a priority above 0"));
         }
-        let session_spec = requested.session.clone().filter(|it| it.agent != "command");
+        let session_spec = requested.session.clone().filter(|session| session.agent != "command");
         let session_spec = session_spec.ok_or_else(|| needs_login("launch anything but an agent"))?;
         check_message(&session_spec.message)?;
         let mut spec = match session_spec.id.is_empty() {
@@ -71,13 +74,13 @@ impl RunnerCaller {
         let host = self.runner.host.and_then(|host| state.host(host));
         spec.isolation = spec.isolation.max(isolation::in_effect(&self.runner.spec, host));
         spec.priority = spec.priority.min(self.runner.spec.priority).min(0);
-        // Always launch a chat, since in a terminal any input could answer a question. `god` would exempt the launch from quotas and
-        // budgets.
+        // Always launch a chat, since in a terminal any input could answer a question.
         (spec.tty, spec.no_stdin, spec.god) = (false, false, String::new());
         spec.session.iter_mut().for_each(|session| session.chat = true);
         Ok(spec)
     }
 
+    /// Returns the spec for a new session, which inherits the caller's variables, labels and settings.
     fn new_session(
         &self,
         state: &State,
@@ -93,12 +96,14 @@ impl RunnerCaller {
         if !requested.env.is_empty() || !requested.workdir.is_empty() {
             return Err(needs_login("choose variables or a directory"));
         }
+        // `origin` is where the session's first files come from. Only a fresh upload (a seed) is allowed, not another session.
         if session_spec.origin.as_ref().is_some_and(|origin| !origin.scope.starts_with(names::SEED)) {
             return Err(needs_login("fork a session"));
         }
         let own = runner::spec_to_proto(&self.runner.spec);
-        session_spec.home =
-            own.session.filter(|it| it.agent == session_spec.agent).map(|it| it.home).unwrap_or_default();
+        // `home` names the person's stored settings, which fit only the same agent program.
+        let of_same_agent = own.session.filter(|session| session.agent == session_spec.agent);
+        session_spec.home = of_same_agent.map(|session| session.home).unwrap_or_default();
         let labels = requested.labels.clone().into_iter().chain(own.labels).collect();
         Ok(v1::RunnerSpec { env: own.env, file: own.file, labels, session: Some(session_spec), ..requested })
     }
@@ -116,7 +121,7 @@ impl RunnerCaller {
         }
         let mut spec = runner::spec_to_proto(&row.spec);
         spec.session =
-            spec.session.map(|it| v1::SessionSpec { message: session_spec.message, origin: None, ..it });
+            spec.session.map(|last| v1::SessionSpec { message: session_spec.message, origin: None, ..last });
         Ok(spec)
     }
 
@@ -148,6 +153,7 @@ fn is_plain_agent(command: &[String], agent: &str, project: Option<&ProjectRecor
     if !is_project_command(&words) && words.get(1).is_some_and(|word| word.starts_with("--model=")) {
         words.remove(1);
     }
+    // `acp` stands for any program that speaks the Agent Client Protocol, so it has no command of its own.
     let is_known = matches!(agent, "claude" | "codex" | "acp");
     is_known && !words.is_empty() && (is_project_command(&words) || (agent != "acp" && words == [agent]))
 }
@@ -180,8 +186,10 @@ impl Api {
         epoch: Epoch,
     ) -> Result<RunnerCaller, ApiError> {
         self.prepare_read(None).await?;
-        let runs_there = |it: &RunnerRecord| {
-            it.is_live() && it.want == Want::Run && (it.host, it.epoch) == (Some(host), Some(epoch))
+        let runs_there = |runner: &RunnerRecord| {
+            runner.is_live()
+                && runner.want == Want::Run
+                && (runner.host, runner.epoch) == (Some(host), Some(epoch))
         };
         let found =
             id.parse::<RunnerId>().ok().and_then(|id| self.raft.read(|state| state.runner(id).cloned()));
@@ -189,7 +197,7 @@ impl Api {
             let message = "this runner has ended, is being stopped, or has been started again since";
             Rejected::new(Code::NotAllowed, message, "only a runner that lives acts without a login")
         })?;
-        // The key is left empty, since none of the calls for runners uses it.
+        // The hash of the key (`spki`) is left zero, since none of the calls for runners uses it.
         let person = Peer { actor: runner.created_by.clone(), spki: [0; 32] };
         let who: Authorized<Operate> = self.authorize(&person, "anything from a runner").await?;
         self.raft.read(|state| who.require(state, Some(&runner.project)))?;
@@ -216,7 +224,7 @@ impl Api {
     ) -> Result<v1::LaunchRunnersResponse, ApiError> {
         caller.require_own_project(&request.project)?;
         let requested = request.spec.take().unwrap_or_default();
-        request.spec = Some(self.raft.read(|state| caller.spec(state, requested))?);
+        request.spec = Some(self.raft.read(|state| caller.checked_spec(state, requested))?);
         // Fail instead of queueing. If the parent waits for its child while it holds the last place in the quota, neither would ever
         // finish.
         request.no_queue = true;
@@ -309,6 +317,7 @@ impl Api {
         let child = self.raft.read(|state| caller.child(state, name))?.id;
         // The audit entry of a kill names only the person, so record separately that a runner asked for it.
         let note = UseTerminal { runner: child, how: format!("stop from runner {}", caller.runner.id) };
+        // The record needs a request id of its own, which a retry of the kill must derive again.
         let note_id = names::by_content("", request.request_id.as_bytes());
         let note_id =
             uuid::Builder::from_random_bytes(note_id.parse::<uuid::Uuid>().unwrap_or_default().into_bytes());

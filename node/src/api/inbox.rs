@@ -23,6 +23,7 @@ use crate::sessions::questions::changed;
 
 /// The most questions in one response, so that it stays below the size limit of a message.
 const LISTED_MAX: usize = 500;
+/// The time limit for fetching a question's full text from its host.
 const HOST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Selects the questions that a caller has asked for and may see.
@@ -33,6 +34,7 @@ struct Filter {
 }
 
 impl Filter {
+    /// `name` names a session. An empty `project` or `name` selects all.
     fn new(state: &State, who: Authorized<Operate>, project: &str, name: &str) -> Result<Self, Rejected> {
         let project: Option<ProjectName> = id::parse_optional("project", project)?;
         if let Some(project) = &project {
@@ -44,7 +46,7 @@ impl Filter {
         Ok(Self { who, project, session: session.map(|session| session.id) })
     }
 
-    /// Returns the pending questions, with `all` also the closed ones, and the number that did not fit the response.
+    /// Returns the pending questions, and how many did not fit the response. With `all`, closed questions are listed too.
     fn list(&self, state: &State, all: bool) -> (Vec<v1::Question>, u32) {
         let is_selected = |row: &&QuestionRecord| {
             self.project.as_ref().is_none_or(|project| *project == row.project)
@@ -81,6 +83,7 @@ impl Api {
         who: Authorized<Operate>,
         request: v1::ListQuestionsRequest,
     ) -> Result<v1::ListQuestionsResponse, ApiError> {
+        // This waits until the local state includes everything that is committed.
         self.prepare_read(None).await?;
         self.raft.read(|state| {
             let (questions, more) =
@@ -102,13 +105,16 @@ impl Api {
         self.spawn_stream_task(TaskKind::Subscription, out.clone(), async move {
             let mut last_sent = None;
             while let Ok(permit) = out.reserve().await {
-                let (questions, more) = raft.read(|state| filter.list(state, false));
-                let states: Vec<_> = questions.iter().map(|it| (it.id.clone(), it.state == "open")).collect();
+                let with_closed = false;
+                let (questions, more) = raft.read(|state| filter.list(state, with_closed));
+                let states: Vec<_> =
+                    questions.iter().map(|listed| (listed.id.clone(), listed.state == "open")).collect();
                 let current = Some((states, more));
                 if last_sent != current {
                     last_sent = current;
                     permit.send(Ok(v1::WatchQuestionsResponse { questions, more }));
                 }
+                // This waits until a question may have changed. It returns false when the node stops.
                 if !changed(&mut changes).await {
                     return;
                 }
@@ -136,6 +142,7 @@ impl Api {
                 }
             }
         };
+        // `visible` escapes control characters and invisible ones.
         let (full_text, input_json, problem) = match fetched {
             Ok(reply) => (visible(&reply.text), reply.input_json, String::new()),
             Err(problem) => (String::new(), String::new(), problem),
@@ -178,6 +185,7 @@ impl Api {
             self.prepare_read(None).await?;
         }
         let id = self.raft.read(|state| resolve(state, &question).map(|row| row.id.clone()))?;
+        // `through` records how the answer arrived, for example `cli` or `web`.
         let through = if through.is_empty() { "api".into() } else { through };
         let command = Command::AnswerQuestion(AnswerQuestion { id: id.clone(), choice, text, through });
         let respond = |state: &State, _: &_| {
@@ -199,6 +207,7 @@ impl Api {
                 Rejected::bad_argument("choice", "a policy allows or denies", "use allow or deny").into()
             );
         }
+        // The policy's id is derived from the request, so that a retry gets the same one.
         let id = data_encoding::HEXLOWER
             .encode(&canonical::hash(&(who.actor(), id::request_id(&request_id)?))[..5]);
         let project = id::parse_optional("project", &project)?;
@@ -218,8 +227,9 @@ impl Api {
         self.prepare_read(None).await?;
         self.raft.read(|state| {
             let Filter { who, project: wanted, .. } = Filter::new(state, who, &request.project, "")?;
-            let is_shown =
-                |of: &ProjectName| who.may(state, Some(of)) && wanted.as_ref().is_none_or(|it| it == of);
+            let is_shown = |project: &ProjectName| {
+                who.may(state, Some(project)) && wanted.as_ref().is_none_or(|wanted| wanted == project)
+            };
             let rows = state.policies().filter(|row| row.project.as_ref().is_none_or(is_shown));
             let mut policies: Vec<_> = rows.map(|row| inbox::policy(row, state)).collect();
             policies.sort_by_key(|policy| policy.created_at_unix_ms);

@@ -2,7 +2,7 @@
 //! does not reply in time is shown as unreachable, with the data that the replicated state has about it.
 //!
 //! This file also estimates when runners will stop during an outage. A host renews its lease with the leader regularly. If renewals fail,
-//! it stops each runner with the policy `stop` once that runner's hold, its allowed time without contact, has passed.
+//! it stops each runner with the policy `stop` once that runner's hold has passed. A hold is the time allowed without contact.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,6 +25,7 @@ const HOLD_PERCENT: i64 = 99;
 #[derive(Debug, Default)]
 pub(super) struct Survey {
     nodes: BTreeMap<NodeId, v1::Node>,
+    /// The remaining time of each host's lease, by host id.
     lease_ms_left: BTreeMap<String, i64>,
 }
 
@@ -77,8 +78,11 @@ impl Api {
 #[derive(Clone)]
 pub(super) struct LocalStatus {
     pub(super) raft_metrics: RaftMetrics,
+    /// Why this node refuses to serve requests; empty while it serves them.
     pub(super) quarantined: String,
+    /// How far this node's clock is ahead of the median of the voters' clocks, if that is known.
     pub(super) clock_ahead_ms: Option<i64>,
+    /// Other problems that need an operator's action.
     pub(super) alarms: Vec<String>,
 }
 
@@ -92,7 +96,7 @@ pub(super) fn node_to_proto(
     membership: &MembershipView,
 ) -> v1::Node {
     let voter = membership.voters().any(|voter| voter == record.id);
-    let assumed = match (leader == Some(record.id), voter) {
+    let assumed_role = match (leader == Some(record.id), voter) {
         (true, _) => Role::Leader,
         (false, true) => Role::Follower,
         (false, false) => Role::Learner,
@@ -109,7 +113,7 @@ pub(super) fn node_to_proto(
             ..Default::default()
         },
         (None, Some(reply)) => reply.clone(),
-        (None, None) => v1::Node { role: assumed.as_str().to_owned(), ..Default::default() },
+        (None, None) => v1::Node { role: assumed_role.as_str().to_owned(), ..Default::default() },
     };
     v1::Node {
         id: record.id.0,
@@ -125,8 +129,8 @@ pub(super) fn node_to_proto(
 /// this node last knew that the leader had a quorum. Returns `None` if that is unknown, or if no runner would stop, as on a cluster's
 /// only host, whose lease never expires (rule P13).
 pub(super) fn self_stop_ms(state: &State, since_quorum: Option<Duration>) -> Option<i64> {
-    let bounded = state.hosts().filter(|host| host.lease.bound == LeaseBound::Bounded);
-    let runners = bounded.flat_map(|host| state.runners_on(host.id));
+    let with_expiring_lease = state.hosts().filter(|host| host.lease.bound == LeaseBound::Bounded);
+    let runners = with_expiring_lease.flat_map(|host| state.runners_on(host.id));
     let may_stop = runners.filter(|runner| {
         !runner.state.is_ended() && query::effective_policy(state, runner) == OnDisconnect::Stop
     });

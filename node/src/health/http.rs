@@ -1,5 +1,5 @@
-//! The HTTP port for monitoring: `/metrics`, `/healthz`, `/readyz`. No TLS, so loopback by default, and every connection is
-//! unauthenticated: there are few slots, and the longest idle connection is evicted.
+//! The HTTP port for monitoring: `/metrics`, `/healthz`, `/readyz`. It has no TLS, so it listens on loopback by default.
+//! Connections are unauthenticated, so their number is limited: when all slots are taken, the one that has been idle longest is evicted.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -42,6 +42,7 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub(crate) struct Probes {
     pub(crate) raft: Handle,
+    /// The connections of agents to this node.
     pub(crate) hub: Hub,
     pub(crate) quarantine: Quarantine,
     pub(crate) data_dir: PathBuf,
@@ -80,14 +81,14 @@ pub(crate) async fn serve(
 
 /// Answers the requests of one connection until it ends or is evicted.
 async fn serve_connection(tcp: TcpStream, slot: PreauthSlot, app: Router) {
-    let answer = service_fn(|request: Request<Incoming>| {
+    let service = service_fn(|request: Request<Incoming>| {
         slot.record_activity();
         app.clone().oneshot(request)
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_TIMEOUT)
-        .serve_connection(TokioIo::new(tcp), answer);
+        .serve_connection(TokioIo::new(tcp), service);
     tokio::select! {
         ended = connection => if let Err(error) = ended {
             tracing::debug!(%error, "a connection to the metrics port broke");
@@ -105,7 +106,7 @@ async fn metrics(Extracted(probes): Extracted<Probes>) -> Response {
 
 /// The liveness probe. It shows only that the process answers.
 async fn healthz() -> Result<Response, Infallible> {
-    Ok(answer(StatusCode::OK, &json!({"status": "ok", "version": env!("CARGO_PKG_VERSION")})))
+    Ok(json_response(StatusCode::OK, &json!({"status": "ok", "version": env!("CARGO_PKG_VERSION")})))
 }
 
 /// The readiness probe. The node is ready if it knows a leader, its state matches the majority's, and its
@@ -118,18 +119,19 @@ async fn readyz(Extracted(probes): Extracted<Probes>) -> Response {
         ("link", probes.link()),
     ];
     let ready = components.iter().all(|(_, component)| component.ok);
-    let shown: serde_json::Map<String, Value> = components
+    let details: serde_json::Map<String, Value> = components
         .into_iter()
         .map(|(name, component)| (name.to_owned(), json!({"ok": component.ok, "detail": component.detail})))
         .collect();
     let status = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    answer(status, &json!({"ready": ready, "components": shown}))
+    json_response(status, &json!({"ready": ready, "components": details}))
 }
 
-fn answer(status: StatusCode, body: &Value) -> Response {
+fn json_response(status: StatusCode, body: &Value) -> Response {
     (status, [(header::CONTENT_TYPE, "application/json")], format!("{body}\n")).into_response()
 }
 
+/// The result of one readiness check.
 struct Component {
     ok: bool,
     detail: String,
@@ -137,14 +139,14 @@ struct Component {
 
 impl Probes {
     fn raft_component(&self) -> Component {
-        let figures = self.raft.metrics();
-        let has_leader = figures.leader.is_some() && figures.role != Role::Stopped;
+        let metrics = self.raft.metrics();
+        let has_leader = metrics.leader.is_some() && metrics.role != Role::Stopped;
         let detail = format!(
             "{}, term {}, applied {} of {}",
-            figures.role.as_str(),
-            figures.term,
-            figures.last_applied,
-            figures.committed
+            metrics.role.as_str(),
+            metrics.term,
+            metrics.last_applied,
+            metrics.committed
         );
         Component { ok: has_leader, detail }
     }
@@ -162,14 +164,15 @@ impl Probes {
 
     fn disk(&self) -> Component {
         match rustix::fs::statvfs(&self.data_dir) {
-            Ok(figures) => {
-                let free = figures.f_bavail.saturating_mul(figures.f_frsize);
+            Ok(stats) => {
+                let free = stats.f_bavail.saturating_mul(stats.f_frsize);
                 Component { ok: free >= DISK_FREE_BYTES_MIN, detail: format!("{} MiB free", free >> 20) }
             }
             Err(error) => Component { ok: false, detail: error.to_string() },
         }
     }
 
+    /// Never fails; it only reports how many agents are connected.
     fn link(&self) -> Component {
         Component { ok: true, detail: format!("{} agents connected", self.hub.len()) }
     }

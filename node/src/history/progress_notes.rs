@@ -1,7 +1,9 @@
 //! Records in the replicated state how far events have been exported to Postgres or RabbitMQ (rules P26, P28
-//! in docs/protocol.md). The state machine uses this *note* to keep events that are not exported yet, the
-//! *backlog*, and to limit their size. Each note costs a Raft entry, so the leader writes one at once only if
-//! it matters, and otherwise seldom.
+//! in docs/protocol.md). Such a record is a *note*. The events that are not exported yet are the *backlog*.
+//! The state machine uses the note to keep the backlog and to limit its size. Each note costs a Raft entry, so
+//! the leader writes one at once only if it matters, and otherwise seldom.
+//!
+//! To *project* events is to copy them to Postgres. To *relay* them is to publish them to RabbitMQ, the broker.
 
 use std::time::{Duration, Instant};
 
@@ -29,6 +31,7 @@ const NEAR_LIMIT_DIVISOR: u64 = 8;
 pub(crate) enum Destination {
     Nowhere,
     InPostgres(Option<Projected>),
+    /// RabbitMQ without Postgres. The progress is the last exported event, and the position at which publishing resumes.
     AtBroker(Option<(EventId, RelayCursor)>),
 }
 
@@ -57,11 +60,12 @@ impl ProgressNotes {
             }
             note.relay = Some(begin).filter(|begin| *begin != RelayCursor::default()).or(note.relay);
         }
-        let of_relay = note.relay.is_some();
+        let has_relay_cursor = note.relay.is_some();
         match term.propose(Command::NoteHistory(note)).await {
             Ok(_) => {
                 self.last = Some(Instant::now());
-                if of_relay {
+                if has_relay_cursor {
+                    // Tests can make the process crash here.
                     crash_point::reached(CrashPoint::Marked);
                 }
             }
@@ -80,17 +84,17 @@ fn due(
 ) -> Option<NoteHistory> {
     let Some(row) = state.history() else {
         // The first note is always due, since only it protects unexported events from trimming.
-        return next(None, destination, bytes_max);
+        return build_note(None, destination, bytes_max);
     };
     let backlog = state.backlog();
-    let note = next(Some(row), destination, bytes_max)?;
+    let note = build_note(Some(row), destination, bytes_max)?;
     let moved = note.upto != row.upto || note.relay != row.relay;
-    let every = if note.relay.is_some() { RELAYED_EVERY } else { PROJECTED_EVERY };
+    let interval = if note.relay.is_some() { RELAYED_EVERY } else { PROJECTED_EVERY };
     let matters = note.bytes_max != row.bytes_max
         || note.relay.is_some() != row.relay.is_some()
         || note.upto < row.upto
         || backlog.is_alarming() != row.alarmed
-        || (moved && (is_near_limit(backlog) || since.is_none_or(|since| since >= every)));
+        || (moved && (is_near_limit(backlog) || since.is_none_or(|since| since >= interval)));
     matters.then_some(note)
 }
 
@@ -100,20 +104,21 @@ fn is_near_limit(backlog: Backlog) -> bool {
 
 /// The note that describes the current progress. If this leader does not know the progress yet, the recorded
 /// one stays, unless the destination has changed. Then no event counts as exported.
-fn next(row: Option<&HistoryRecord>, destination: Destination, bytes_max: u64) -> Option<NoteHistory> {
-    let same = |relay: bool| row.filter(|row| row.relay.is_some() == relay);
+fn build_note(row: Option<&HistoryRecord>, destination: Destination, bytes_max: u64) -> Option<NoteHistory> {
+    let postgres_row = row.filter(|row| row.relay.is_none());
+    let broker_row = row.filter(|row| row.relay.is_some());
     let recorded = |row: &HistoryRecord| (row.upto, row.at, row.relay.clone());
     let (upto, at, relay) = match destination {
         // Keep the record when the destination is removed from the configuration. Only an operator may
         // discard the backlog.
         Destination::Nowhere => recorded(row?),
         Destination::InPostgres(Some(Projected { upto, at })) => (upto, at, None),
-        // The broker's progress is remembered until the outbox table takes over.
-        Destination::InPostgres(None) => same(false)
+        // The broker's progress is remembered until Postgres, in its outbox table, takes over tracking it.
+        Destination::InPostgres(None) => postgres_row
             .map_or_else(|| (EventId::default(), Millis(0), row.and_then(|row| row.relay.clone())), recorded),
         Destination::AtBroker(Some((upto, cursor))) => (upto, Millis(0), Some(cursor)),
         Destination::AtBroker(None) => {
-            same(true).map_or_else(|| (EventId::default(), Millis(0), Some(RelayCursor::default())), recorded)
+            broker_row.map_or_else(|| (EventId::default(), Millis(0), Some(RelayCursor::default())), recorded)
         }
     };
     // Events that an operator has discarded are not part of the backlog.
@@ -129,6 +134,7 @@ mod tests {
         SegmentRecord,
     };
 
+    /// The limit of the backlog, in bytes.
     const BOUND: u64 = 1000;
 
     fn id(index: u64) -> EventId {

@@ -1,4 +1,4 @@
-//! `history replay`: resends the messages of past events to one queue that has missed them.
+//! `history replay`: resends the messages of past events to one RabbitMQ queue that has missed them.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::history::key_queues::Message;
 use crate::history::query::Found;
 use crate::history::{History, envelope};
 
-/// The time limit for each confirm. It is short because a caller is waiting.
+/// The time limit for the broker's confirmation of each message. It is short because a caller is waiting.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl History {
@@ -36,13 +36,14 @@ impl History {
             Broker::connect(settings, cluster.to_string(), envelope::source(cluster)).await?.for_queue(queue);
         let mut sent = 0;
         for found in events {
+            // `recorded` is `None` for a row that is not a readable event. `abandoned` means that a restore has undone the event.
             let (Some(event), false) = (&found.recorded, found.shown.abandoned) else { continue };
             broker.publish(Message::of(event));
-            let settled = tokio::time::timeout(CONFIRM_TIMEOUT, broker.settled()).await;
-            let settled =
-                settled.map_err(|_| broker.blocked_reason().unwrap_or_else(broker::no_confirms_error))?;
-            for one in settled.map_err(|error| broker::explain(&error, settings))? {
-                let (what, next) = match one.outcome {
+            let confirms = tokio::time::timeout(CONFIRM_TIMEOUT, broker.settled()).await;
+            let confirms =
+                confirms.map_err(|_| broker.blocked_reason().unwrap_or_else(broker::no_confirms_error))?;
+            for confirm in confirms.map_err(|error| broker::explain(&error, settings))? {
+                let (what, next) = match confirm.outcome {
                     PublishOutcome::Routed => continue,
                     PublishOutcome::Unrouted => (
                         format!("there is no queue {queue:?} in vhost {}", settings.vhost),

@@ -2,7 +2,8 @@
 //! there, and the rest from the cluster's own event log.
 //!
 //! After a restore, Postgres may hold *abandoned* events that the restore has undone. Those whose ids were
-//! reused are in the table `displaced_events`. A *gap* row stands for lost events.
+//! reused are in the table `displaced_events`. A *gap* row stands for lost events. An *incarnation*
+//! is the period between two restores, and is the first part of an event's id.
 
 use std::time::{Duration, Instant};
 
@@ -38,17 +39,18 @@ impl History {
         query: &Query,
         is_current: bool,
     ) -> Result<Page, HistoryError> {
-        let (mut sources, mut rest) = (Vec::new(), query.clone());
+        let (mut sources, mut log_query) = (Vec::new(), query.clone());
+        // `is_projected` means that events are copied to Postgres.
         if self.is_projected() {
             let settings = &self.settings.postgresql;
             let mut database = Database::connect(settings).await?;
             let read = Box::pin(in_postgres(&mut database, raft, query, is_current)).await;
-            let (pages, shared) = read.map_err(|fault| fault.explain(settings))?;
+            let (pages, last_shared) = read.map_err(|fault| fault.explain(settings))?;
             database.close().await;
-            (sources, rest.after) = (pages, query.after.max(shared));
+            (sources, log_query.after) = (pages, query.after.max(last_shared));
         }
         let raft = raft.clone();
-        let scanned = tokio::task::spawn_blocking(move || in_log(&raft, &rest)).await;
+        let scanned = tokio::task::spawn_blocking(move || in_log(&raft, &log_query)).await;
         sources.push(scanned.map_err(|error| unreadable(&error))?.map_err(|error| unreadable(&error))?);
         Ok(query.merge(sources))
     }
@@ -64,7 +66,8 @@ impl History {
             let mut ids = Vec::new();
             for row in database.rows(statement(sql::FIND_RUNNER).bind(store::text(text))).await? {
                 ids.push(row.try_get(0)?);
-                if row.try_get(1)? {
+                let is_exact_match: bool = row.try_get(1)?;
+                if is_exact_match {
                     break;
                 }
             }
@@ -89,36 +92,38 @@ async fn in_postgres(
     let cluster =
         raft.read(|state| state.cluster().map(|cluster| cluster.id.to_string())).unwrap_or_default();
     cursor::check_cluster(&store::cursors(database).await?, &cluster)?;
-    let (shared, _) = fork::last_shared(database, raft).await?;
+    let (last_shared, _) = fork::last_shared(database, raft).await?;
     let mut page = in_table(database, "events", query).await?;
     let newest = raft.newest_event()?.unwrap_or_default();
-    let is_ahead = |one: &Found| one.id.incarnation == newest.incarnation && one.id > newest;
+    let is_ahead = |event: &Found| event.id.incarnation == newest.incarnation && event.id > newest;
     if is_current {
         // A row ahead of this node's log is newer than the query, or comes from another copy of the cluster.
         // Leave it out, and do not let the next page start beyond it.
-        page.found.retain(|one| !is_ahead(one));
+        page.found.retain(|event| !is_ahead(event));
+        // `stopped` is the event after which the next page continues.
         page.stopped =
             page.stopped.filter(|at| query.backwards || *at <= newest || at.incarnation > newest.incarnation);
     }
     // Another copy of the cluster may have set the abandoned marks in Postgres, so correct them from this
     // node's log where it has the events.
-    for one in page.found.iter_mut().filter(|one| one.recorded.is_some() && !is_ahead(one)) {
-        if let Some(is_ours) = fork::is_ours(raft, one.id, one.link)? {
-            one.shown.abandoned = !is_ours;
+    for event in page.found.iter_mut().filter(|event| event.recorded.is_some() && !is_ahead(event)) {
+        if let Some(is_ours) = fork::is_ours(raft, event.id, event.link)? {
+            event.shown.abandoned = !is_ours;
         }
     }
     let mut pages = vec![page];
     if schema::has_table(database, "displaced_events").await? {
         let mut page = in_table(database, "displaced_events", query).await?;
-        page.found.iter_mut().for_each(|one| one.shown.abandoned = true);
+        page.found.iter_mut().for_each(|event| event.shown.abandoned = true);
         pages.push(page);
     }
-    Ok((pages, Some(shared)))
+    Ok((pages, Some(last_shared)))
 }
 
 async fn in_table(database: &mut Database, table: &str, query: &Query) -> Result<Page, sqlx::Error> {
     let sql = sql::HISTORY_PAGE.replace("FROM events", &format!("FROM {table}"));
     let sql = if query.backwards { sql.replace(" ASC", " DESC") } else { sql };
+    // In Postgres an id is the triple (incarnation, log index, ordinal).
     let after = query.after.map_or((-1, -1, -1), store::id);
     let before = query.before.map_or((i64::MAX, 0, 0), store::id);
     let page = statement(AssertSqlSafe(sql))
@@ -139,12 +144,13 @@ async fn in_table(database: &mut Database, table: &str, query: &Query) -> Result
         .bind(store::to_millis(query.since_ms))
         .bind(store::to_millis(query.until_ms))
         .bind((query.limit + SPARE_ROWS) as i64);
-    let found = database.rows(page).await?.iter().map(found).collect::<Result<Vec<_>, _>>()?;
+    let found = database.rows(page).await?.iter().map(parse_row).collect::<Result<Vec<_>, _>>()?;
     let stopped = found.get(query.limit + SPARE_ROWS - 1).map(|last| last.id);
     Ok(Page { found, stopped })
 }
 
-fn found(row: &PgRow) -> Result<Found, sqlx::Error> {
+/// Parses a row with the columns of `sql::HISTORY_PAGE`.
+fn parse_row(row: &PgRow) -> Result<Found, sqlx::Error> {
     let text = |column: usize| row.try_get::<Option<String>, _>(column).map(Option::unwrap_or_default);
     let (id, host) = (store::event_id(row)?, text(10)?);
     let shown = v1::Event {
@@ -160,19 +166,21 @@ fn found(row: &PgRow) -> Result<Found, sqlx::Error> {
         abandoned: row.try_get(17)?,
         runner_name: text(18)?,
     };
+    // The verb, arguments and outcome of an audited request.
     let request = [text(12)?, text(13)?, text(14)?];
     Ok(Found { id, link: store::link(row, 15)?, shown, request, recorded: verify::event_of(row, id)? })
 }
 
+/// Scans this node's event log for one page, for at most [`SCAN_FOR`].
 fn in_log(raft: &Handle, query: &Query) -> Result<Page, EventError> {
-    let too_old = |state: &State| {
+    let last_too_old = |state: &State| {
         state
             .segments()
             .take_while(|segment| segment.newest.0 < query.since_ms)
             .last()
             .map(|segment| segment.last)
     };
-    let after = query.after.max(raft.read(too_old)).unwrap_or_default();
+    let after = query.after.max(raft.read(last_too_old)).unwrap_or_default();
     let before = query.before.unwrap_or_else(|| fork::end_of(u64::MAX));
     let (began, mut found) = (Instant::now(), Vec::new());
     let mut at = if query.backwards { before } else { after };

@@ -2,8 +2,9 @@
 //! *link*, a hash of itself and the previous link, and the links form the *audit chain*. This verifies the
 //! chain in this node's event log, and then in Postgres, where each row also has an HMAC.
 //!
-//! In Postgres, a *gap* row records lost events, and a *cursor* row names the last event of each
-//! *incarnation*, the period between two restores.
+//! An *incarnation* is the period between two restores. In Postgres, a *cursor* row names the last event of an
+//! incarnation, and a *gap* row records lost events. A position there is the triple (incarnation, log index,
+//! ordinal), and `(-1, -1, -1)` is before every row.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -33,6 +34,7 @@ pub(crate) type VerifyResult = Result<v1::VerifyAuditResponse, ApiError>;
 pub(crate) struct Verification {
     pub(crate) history: History,
     pub(crate) raft: Handle,
+    /// Events before this Unix time need not be checked; 0 checks all.
     pub(crate) since_ms: u64,
     pub(crate) out: mpsc::Sender<VerifyResult>,
 }
@@ -42,6 +44,7 @@ struct SourceProgress {
     source: &'static str,
     chain: Chain,
     gaps: Vec<v1::AuditGap>,
+    /// The first place where the chain does not hold, if one was found.
     broken: Option<Break>,
 }
 
@@ -68,14 +71,15 @@ impl From<sqlx::Error> for Stop {
 impl Verification {
     /// Reports progress until both sources are done.
     pub(crate) async fn run(self) {
-        let log = self.event_log().await;
+        let log = self.verify_log().await;
+        // `is_projected` means that events are copied to Postgres.
         if self.finish(log).await.is_ok() && self.history.is_projected() {
-            let postgres = self.postgres().await;
+            let postgres = self.verify_postgres().await;
             drop(self.finish(postgres).await);
         }
     }
 
-    /// Sends the final result for a source.
+    /// Sends the final result for a source. Any error means that no further source should be verified.
     async fn finish(&self, result: Result<SourceProgress, Stop>) -> Result<(), Stop> {
         let problem = match result {
             Ok(progress) => {
@@ -98,7 +102,7 @@ impl Verification {
     }
 
     /// Verifies the log against the links in its events and those in the replicated state.
-    async fn event_log(&self) -> Result<SourceProgress, Stop> {
+    async fn verify_log(&self) -> Result<SourceProgress, Stop> {
         loop {
             let segments = self.segments().await;
             let old = segments.iter().take_while(|segment| segment.newest.0 < self.since_ms).count();
@@ -121,11 +125,12 @@ impl Verification {
         segments
     }
 
+    /// Verifies the events of `segments`, except those of the first `skipped` ones.
     async fn follow_log(&self, segments: &[SegmentRecord], skipped: usize) -> Result<SourceProgress, Stop> {
         let (before, segments) = segments.split_at(skipped);
-        let known = segments.iter().map(|segment| (segment.last, segment.chain.map(|chain| chain.head)));
+        let expected = segments.iter().map(|segment| (segment.last, segment.chain.map(|chain| chain.head)));
         let link = segments.first().and_then(|segment| segment.chain).map(|chain| chain.before);
-        let mut progress = SourceProgress::new("event_log", Chain::after(link, known));
+        let mut progress = SourceProgress::new("event_log", Chain::after(link, expected));
         let mut after = before.last().map(|segment| segment.last);
         let upto = segments.last().map(|segment| segment.last);
         while after < upto {
@@ -145,16 +150,18 @@ impl Verification {
     }
 
     /// Verifies the rows against their HMACs, the chain, and the cursor.
-    async fn postgres(&self) -> Result<SourceProgress, Stop> {
+    async fn verify_postgres(&self) -> Result<SourceProgress, Stop> {
         let mut connection = Database::connect(&self.history.settings.postgresql).await?;
         let cursors = store::cursors(&mut connection).await?;
-        let (Some(active), Some(mut after)) = (cursor::active(&cursors), self.begin(&mut connection).await?)
+        let (Some(active), Some(mut after)) = (cursor::active(&cursors), self.start(&mut connection).await?)
         else {
             return Ok(SourceProgress::new("postgres", Chain::after(None, None)));
         };
         let (upto, row_hmac) = (active.at, self.raft.read(RowHmac::of));
+        // The chain must pass through the link that each cursor has recorded.
         let known: BTreeMap<_, _> = cursors.iter().map(|row| (row.at, row.link)).collect();
         let known = known.into_iter().filter(|(at, _)| store::id(*at) > after && *at <= upto && at.index > 0);
+        // A check that begins in the middle has to accept the link of its first event as it is.
         let chain = if self.since_ms == 0 { Chain::after(None, known) } else { Chain::anywhere(known) };
         let mut progress = SourceProgress::new("postgres", chain);
         loop {
@@ -162,7 +169,7 @@ impl Verification {
             let Some(last) = rows.last() else {
                 let mut progress = progress.ended();
                 if progress.broken.is_none() {
-                    progress.broken = self.displaced(&mut connection, &row_hmac).await?;
+                    progress.broken = self.verify_displaced(&mut connection, &row_hmac).await?;
                 }
                 return Ok(progress);
             };
@@ -172,7 +179,7 @@ impl Verification {
                 if progress.chain.starts_new_incarnation(row.id) {
                     progress.chain.allow_predecessors(links_before(&mut connection, &cursors, row.id).await?);
                 }
-                if let Err(found) = progress.take(&row, &row_hmac) {
+                if let Err(found) = progress.check_row(&row, &row_hmac) {
                     return Ok(SourceProgress { broken: Some(found), ..progress });
                 }
             }
@@ -182,7 +189,7 @@ impl Verification {
 
     /// Checks the HMACs of `displaced_events`: events that a restore has undone, but that queries still list.
     /// They form no single chain.
-    async fn displaced(
+    async fn verify_displaced(
         &self,
         connection: &mut Database,
         row_hmac: &RowHmac,
@@ -205,6 +212,7 @@ impl Verification {
                     Content::Gap(gap) => row_hmac.verify_gap(&gap, &hmac),
                     Content::Other => false,
                 };
+                // Column 3 is the row's time.
                 if !is_authentic && store::unsigned(row, 3)? >= self.since_ms {
                     return Ok(Some(Break::Altered(id)));
                 }
@@ -213,7 +221,7 @@ impl Verification {
     }
 
     /// The position before the first requested row; none when there is no such row.
-    async fn begin(&self, connection: &mut Database) -> Result<Option<(i64, i64, i64)>, sqlx::Error> {
+    async fn start(&self, connection: &mut Database) -> Result<Option<(i64, i64, i64)>, sqlx::Error> {
         if self.since_ms == 0 {
             return Ok(Some((-1, -1, -1)));
         }
@@ -269,7 +277,7 @@ impl SourceProgress {
         }
     }
 
-    fn take(&mut self, row: &StoredRow, row_hmac: &RowHmac) -> Result<(), Break> {
+    fn check_row(&mut self, row: &StoredRow, row_hmac: &RowHmac) -> Result<(), Break> {
         let hmac = row.hmac.as_deref().unwrap_or_default();
         match &row.content {
             Content::Gap(gap) => {
@@ -304,6 +312,7 @@ enum Content {
 
 impl StoredRow {
     fn of(row: &PgRow) -> Result<Self, sqlx::Error> {
+        // The columns are those of `sql::EVENT_ROWS`: 2 is the ordinal, 3 the time, 11 the reason, 15 the link and 16 the HMAC.
         let (id, hmac) = (store::event_id(row)?, row.try_get(16)?);
         let is_gap = row.try_get::<i64, _>(2)? < 0;
         let content = if is_gap {
@@ -316,7 +325,7 @@ impl StoredRow {
     }
 }
 
-/// Parses a row of `events`. Returns `None` if a column has a value that no event can have.
+/// Parses a row with the columns of `sql::EVENT_ROWS`. Returns `None` if a column has a value that no event can have.
 pub(crate) fn event_of(row: &PgRow, id: EventId) -> Result<Option<RecordedEvent>, sqlx::Error> {
     let text = |column: usize| row.try_get::<Option<String>, _>(column);
     let audit = match (text(12)?, text(13)?, text(14)?) {
@@ -374,9 +383,9 @@ fn between(sql: String, after: (i64, i64, i64), upto: EventId) -> database::Stat
         .bind(PAGE as i64)
 }
 
-/// The links from which the first event of an incarnation may continue. For each older incarnation, these are
-/// the newest links before this event's index, and before the index after which that incarnation is marked as
-/// abandoned. The two differ if another backup was restored later.
+/// The links from which `id`, the first event of an incarnation, may continue. Each older incarnation offers
+/// its newest links at two points: just before the index of `id`, and where a restore abandoned that
+/// incarnation. The two points differ if another backup was restored later.
 async fn links_before(
     connection: &mut Database,
     cursors: &[CursorRow],

@@ -32,10 +32,10 @@ const RESYNC_GROUPS: u32 = 32;
 /// How often a node that is out of contact with the leader checks whether it may send updates again.
 const STALE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A new link whose first message, the hello, has been committed. `host_epoch` identifies the period for
-/// which the cluster has admitted the host.
+/// A new link whose first message, the hello, has been committed.
 pub(crate) struct Connected {
     pub(crate) link: LinkHandle,
+    /// Identifies the period for which the cluster has admitted the host.
     pub(crate) host_epoch: Epoch,
     /// The runner starts (runner and epoch) that the hello listed. The agent needs no new start request for
     /// them.
@@ -45,7 +45,9 @@ pub(crate) struct Connected {
 }
 
 enum Request {
+    /// `welcomed` is signalled once the link's first frames are queued.
     Connected { connected: Connected, welcomed: oneshot::Sender<()> },
+    /// `serial` tells the closed link from a newer one of the same host.
     Disconnected { host: HostId, serial: u64 },
 }
 
@@ -75,8 +77,10 @@ impl DispatchHandle {
 /// The dispatcher of one node.
 pub(crate) struct Dispatch {
     raft: Handle,
+    /// The intervals of the protocol with agents. `resync` is the one between two full sets.
     periods: Periods,
     requests: mpsc::Receiver<Request>,
+    /// Remembers what each agent has been sent, and builds the next frames from that.
     sent_state: SentState,
     links: BTreeMap<HostId, LinkHandle>,
     /// Whether updates were withheld because this node's state may be outdated (rule P17). If so, every agent
@@ -103,9 +107,9 @@ impl Dispatch {
         loop {
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
-                Some(request) = self.requests.recv() => self.request(request),
+                Some(request) = self.requests.recv() => self.on_request(request),
                 changed = changes.recv() => match changed {
-                    Ok(first) => self.changed(first, &mut changes),
+                    Ok(first) => self.on_applied(first, &mut changes),
                     Err(RecvError::Lagged(_)) => self.resync_all(),
                     Err(RecvError::Closed) => return Ok(()),
                 },
@@ -115,7 +119,7 @@ impl Dispatch {
         }
     }
 
-    fn request(&mut self, request: Request) {
+    fn on_request(&mut self, request: Request) {
         match request {
             Request::Connected { connected, welcomed } => {
                 self.welcome(connected);
@@ -131,9 +135,9 @@ impl Dispatch {
 
     /// Sends the first frames of a new link.
     fn welcome(&mut self, connected: Connected) {
-        let Connected { link, host_epoch, known_starts: known, acknowledged } = connected;
+        let Connected { link, host_epoch, known_starts, acknowledged } = connected;
         let (host, serial) = (link.host(), link.serial());
-        let arrival = NewConnection { host, serial, host_epoch, known_starts: known, acknowledged };
+        let arrival = NewConnection { host, serial, host_epoch, known_starts, acknowledged };
         let (sent_state, periods) = (&mut self.sent_state, self.periods);
         let messages =
             self.raft.read_with_index(|state, index| sent_state.welcome(state, index, arrival, periods));
@@ -142,7 +146,7 @@ impl Dispatch {
     }
 
     /// Handles the applied batch `first` and all batches queued behind it.
-    fn changed(&mut self, first: Arc<AppliedBatch>, changes: &mut broadcast::Receiver<Arc<AppliedBatch>>) {
+    fn on_applied(&mut self, first: Arc<AppliedBatch>, changes: &mut broadcast::Receiver<Arc<AppliedBatch>>) {
         let mut touched = ChangedRunners::default();
         add_batch(&mut touched, &first);
         loop {
@@ -152,15 +156,16 @@ impl Dispatch {
                 Err(TryRecvError::Lagged(_)) => touched.jumped = true,
             }
         }
+        // `jumped` means that individual changes are unknown. `is_fresh` means that the state was recently confirmed as current.
         if touched.jumped || self.stale || !self.raft.is_fresh() {
             self.resync_all();
         } else {
-            self.delta(&touched);
+            self.send_changes(&touched);
         }
     }
 
     /// Sends each host what changed for it.
-    fn delta(&mut self, touched: &ChangedRunners) {
+    fn send_changes(&mut self, touched: &ChangedRunners) {
         let sent_state = &mut self.sent_state;
         for (host, frames) in self.raft.read(|state| sent_state.delta(state, touched)) {
             self.send_all(host, frames);
@@ -181,13 +186,13 @@ impl Dispatch {
         self.send_full_sets(|link| link.serial() % u64::from(RESYNC_GROUPS) == group);
     }
 
-    fn send_full_sets(&mut self, due: impl Fn(&LinkHandle) -> bool) {
+    fn send_full_sets(&mut self, is_due: impl Fn(&LinkHandle) -> bool) {
         // If updates were withheld, every agent gets its full set as soon as the state is current again.
         let send_to_all = std::mem::replace(&mut self.stale, !self.raft.is_fresh());
         if self.stale {
             return;
         }
-        let due = self.links.iter().filter(|(_, link)| send_to_all || due(link));
+        let due = self.links.iter().filter(|(_, link)| send_to_all || is_due(link));
         let hosts: Vec<HostId> = due.map(|(host, _)| *host).collect();
         for host in hosts {
             let sent_state = &mut self.sent_state;

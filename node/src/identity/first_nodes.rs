@@ -16,6 +16,7 @@ const FILE: &str = "trust.json";
 #[serde(deny_unknown_fields)]
 struct TrustedKey {
     node: u64,
+    /// The SHA-256 hash of the node's public key (its SubjectPublicKeyInfo), in hexadecimal.
     spki_sha256: String,
 }
 
@@ -36,13 +37,13 @@ impl Trust {
         Self { keys: trusted.iter().map(key).collect() }
     }
 
-    /// Whether `node` had this key.
+    /// Whether the list has the key with the hash `spki` for `node`.
     pub(crate) fn holds(&self, node: u64, spki: &[u8; 32]) -> bool {
         let spki = data_encoding::HEXLOWER.encode(spki);
         self.keys.iter().any(|key| key.node == node && key.spki_sha256 == spki)
     }
 
-    /// The highest node id in it, 0 for none. Ids increase and are never reused.
+    /// The highest node id in the list, or 0 if it is empty. Ids increase and are never reused.
     pub(crate) fn highest(&self) -> u64 {
         self.keys.iter().map(|key| key.node).max().unwrap_or(0)
     }

@@ -34,9 +34,9 @@ pub struct RenewalDecision {
     pub follow_up: Option<Command>,
 }
 
-/// Decides a renewal. `state` is the applied state at index `at`. The caller must read it after a majority
-/// has confirmed, since the renewal arrived, that this node still leads (rule P5). `idle_per_second` is the
-/// setting `daemon.idle_renewals_per_second`.
+/// Decides a renewal. `state` is the applied state at index `at`. After the renewal has arrived, a majority
+/// must confirm that this node still leads, and only then may the caller read the state (rule P5).
+/// `idle_per_second` is the setting `daemon.idle_renewals_per_second`.
 pub fn decide_renewal(
     leases: &mut Leases,
     state: &State,
@@ -53,10 +53,13 @@ pub fn decide_renewal(
         };
     };
     let (terms, unreachable) = terms_of(state, host, &renewal);
+    // A *bounding* grant shortens the deadlines of the host's runners, and carries a `phase` other than 0. The
+    // agent repeats that number here once every runner has the shorter deadline.
     let bounded_phase = renewal.bounded_phase;
     let request = Renewal { host, host_epoch: claimed_epoch, bounded_phase, at, received, terms };
-    let (answer, due) = leases.on_renewal(&request);
+    let (answer, follow_up) = leases.on_renewal(&request);
     match answer {
+        // `unbounded` grants a lease without end to a cluster's only host. `widen_ms` lengthens a lease during maintenance.
         RenewalAnswer::Grant { unbounded, phase, widen_ms } => RenewalDecision {
             reachable: unreachable
                 .then_some(Command::HostReachable(HostReachable { host, host_epoch: claimed_epoch })),
@@ -68,14 +71,14 @@ pub fn decide_renewal(
                 phase,
                 idle_renew_ms: idle::renew_ms(state, host, idle_per_second),
             })),
-            follow_up: due,
+            follow_up,
         },
         RenewalAnswer::Fenced => RenewalDecision {
             answer: Some(RenewalReply::Refused(fenced_refusal(state, host))),
-            follow_up: due,
+            follow_up,
             ..RenewalDecision::default()
         },
-        RenewalAnswer::NoAnswer => RenewalDecision { follow_up: due, ..RenewalDecision::default() },
+        RenewalAnswer::NoAnswer => RenewalDecision { follow_up, ..RenewalDecision::default() },
     }
 }
 
@@ -109,8 +112,8 @@ pub(crate) fn fenced_refusal(state: &State, host: HostId) -> v1::Refused {
     }
 }
 
-/// Returns the host's views for the lease timers. A view has room for one earlier boot whose runners may
-/// still be alive, so each further such boot gets an extra view (rule P8).
+/// Returns what the lease timers need to know about a host. After a reboot, runners of an earlier boot may
+/// still be alive. A view can name only one such boot, so each further one gets an extra view (rule P8).
 fn views(state: &State, host: &HostRecord) -> impl Iterator<Item = HostView> + use<> {
     let boots = query::earlier_boots(state, host);
     let view = HostView {

@@ -31,14 +31,16 @@ const BATCH_MAX: usize = 512;
 /// the size limit of a Raft entry (rule P23 in docs/protocol.md).
 const BATCH_BYTES_MAX: usize = 384 * 1024;
 
-/// Longer than any election: a longer wait for a quorum is logged.
+/// A wait for a quorum is logged once it exceeds this time, which is longer than any election.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What one link reported in one frame, or a part of it.
 struct QueuedReport {
     link: LinkHandle,
     host_epoch: Epoch,
+    /// Each observation describes one runner.
     observations: Vec<v1::Observation>,
+    /// The encoded size of the observations.
     bytes: usize,
 }
 
@@ -51,7 +53,7 @@ pub(crate) struct IngestHandle {
 impl IngestHandle {
     /// Queues a report of `link`; waits while the queue is full, which slows that agent's stream down.
     pub(crate) async fn submit(&self, link: &LinkHandle, host_epoch: Epoch, observed: v1::Observed) {
-        for observations in parts(observed.runners) {
+        for observations in split_report(observed.runners) {
             let bytes = observations.iter().map(Message::encoded_len).sum();
             let item = QueuedReport { link: link.clone(), host_epoch, observations, bytes };
             // An error means that the node stops.
@@ -61,7 +63,7 @@ impl IngestHandle {
 }
 
 /// Splits a report into parts that each fit into one proposal.
-fn parts(observations: Vec<v1::Observation>) -> Vec<Vec<v1::Observation>> {
+fn split_report(observations: Vec<v1::Observation>) -> Vec<Vec<v1::Observation>> {
     let mut parts: Vec<Vec<v1::Observation>> = Vec::new();
     let mut bytes = 0;
     for observation in observations {
@@ -138,7 +140,7 @@ impl Ingest {
 
     /// Proposes the batch as one entry, and tells each agent which of its reports were committed.
     async fn commit(&self, batch: Vec<QueuedReport>) {
-        let (links, entries): (Vec<LinkHandle>, Vec<Entry>) = batch.into_iter().map(entry).unzip();
+        let (links, entries): (Vec<LinkHandle>, Vec<Entry>) = batch.into_iter().map(into_entry).unzip();
         let proposal = Entry {
             actor: Actor::System,
             request_id: None,
@@ -172,13 +174,14 @@ impl Ingest {
     }
 }
 
-fn entry(item: QueuedReport) -> (LinkHandle, Entry) {
+fn into_entry(item: QueuedReport) -> (LinkHandle, Entry) {
     let QueuedReport { link, host_epoch, observations, .. } = item;
     let entry = report_entry(link.host(), host_epoch, link.connection(), observations, id::now());
     (link, entry)
 }
 
-/// Builds the Raft entry for a report. `at` is the wall-clock time of the node that received it.
+/// Builds the Raft entry for a report. `connection` is the number of the agent's connection, and `at` is the
+/// wall-clock time of the node that received the report.
 #[must_use]
 pub fn report_entry(
     host: HostId,
@@ -193,7 +196,7 @@ pub fn report_entry(
 }
 
 /// Builds the acknowledgement of a report. Returns `None` if the report was refused because the host epoch
-/// has ended, the host was removed, or it has a newer connection. The agent must then reconnect and report
+/// has ended, the host was removed, or the host has a newer connection. The agent must then reconnect and report
 /// all its runners again.
 #[must_use]
 pub fn acknowledgement(reply: &Reply) -> Option<node_message::Message> {
@@ -228,8 +231,8 @@ mod tests {
 
     #[test]
     fn a_large_frame_is_cut_into_parts_that_fit_and_nothing_is_lost() {
-        assert!(parts(Vec::new()).is_empty());
-        let parts = parts((0..300).map(|_| observation(4000)).collect());
+        assert!(split_report(Vec::new()).is_empty());
+        let parts = split_report((0..300).map(|_| observation(4000)).collect());
         assert!(parts.len() > 2);
         assert_eq!(parts.iter().map(Vec::len).sum::<usize>(), 300);
         for part in parts {
@@ -239,7 +242,7 @@ mod tests {
 
     #[test]
     fn many_small_observations_are_split_by_count() {
-        let parts = parts((0..OBSERVATIONS_MAX + 1).map(|_| observation(1)).collect());
+        let parts = split_report((0..OBSERVATIONS_MAX + 1).map(|_| observation(1)).collect());
         assert_eq!(parts.iter().map(Vec::len).collect::<Vec<_>>(), [OBSERVATIONS_MAX, 1]);
     }
 }

@@ -11,12 +11,16 @@ use stratavore_model::channel::Service;
 use super::Notifier;
 use crate::health::family::{counter, float, labels, single_gauge};
 
+/// A count for each pair of message service and outcome.
 type ByService = BTreeMap<(Service, &'static str), u64>;
 
 #[derive(Default)]
 struct Counts {
+    /// Attempts to send a message.
     attempts: ByService,
+    /// People's answers to questions that arrived through a message service.
     answers: ByService,
+    /// The number of events that wait to be sent.
     waiting: u64,
 }
 
@@ -47,6 +51,7 @@ impl Counters {
 }
 
 impl Notifier {
+    /// The metrics of notifications, for one scrape.
     pub(crate) fn families(&self, state: &State) -> Vec<MetricFamily> {
         let progress = || state.channels().map(|channel| &channel.progress);
         let failing =

@@ -37,7 +37,7 @@ use crate::time_zone;
 pub(crate) struct Notifier {
     /// The base URL for links in messages, if `web.url` is configured.
     pub(crate) web_url: Option<String>,
-    /// Created on first use, since creating it reads all CA certificates of the machine.
+    /// The HTTP client. It is created on first use, since creating it reads all CA certificates of the machine.
     client: Arc<OnceLock<Result<Client, ServiceError>>>,
     counters: Counters,
 }
@@ -60,10 +60,9 @@ pub(crate) fn is_quiet(preferences: &Preferences, now: Millis) -> bool {
         let at = jiff::Timestamp::from_millisecond(crate::convert::id::millis(now)).ok();
         zone.zip(at).is_some_and(|(zone, at)| {
             let local = zone.to_datetime(at);
-            outbox::is_quiet(
-                hours,
-                u32::from(local.hour().unsigned_abs()) * 60 + u32::from(local.minute().unsigned_abs()),
-            )
+            let minute_of_day =
+                u32::from(local.hour().unsigned_abs()) * 60 + u32::from(local.minute().unsigned_abs());
+            outbox::is_quiet(hours, minute_of_day)
         })
     })
 }

@@ -31,6 +31,7 @@ impl Channels {
     pub(crate) async fn status(&self, node: NodeId) -> Option<GetStatusResponse> {
         let mut client =
             ClusterServiceClient::new(self.channel(node).ok()?).max_decoding_message_size(STATUS_BYTES_MAX);
+        // The node answers from its own state, without waiting for a quorum and without asking other nodes.
         let request = GetStatusRequest { read: Some(ReadOptions { stale: true }), local: true };
         Some(client.get_status(request).await.ok()?.into_inner())
     }

@@ -32,22 +32,24 @@ use crate::server::Options;
 #[must_use]
 pub fn main() -> ExitCode {
     refuse_core_dumps();
+    // These are the arguments of the process, with `~` in paths expanded.
     let args = Args::parse_from(tilde::arguments());
-    let serves = matches!(args.command, Some(Command::Run { .. }));
-    let done = match &args.command {
+    let runs_node = matches!(args.command, Some(Command::Run { .. }));
+    let result = match &args.command {
         Some(Command::Run { data_dir, .. } | Command::Recover { data_dir, .. }) => {
+            // If root runs the command, the files that it creates are given to the owner of `node.json` afterwards.
             owner::keeping(&data_dir.clone(), "node.json", || execute(args))
         }
         _ => execute(args),
     };
-    match done {
+    match result {
         Ok(()) => {
             log::finish("");
             ExitCode::SUCCESS
         }
         Err(failure) => {
             // Also report the failure as a log record, for programs that parse a node's log.
-            if serves {
+            if runs_node {
                 tracing::error!(code = failure.code as u8, "{}", failure.message());
             }
             log::finish(&format!("{failure}\n"));
@@ -64,11 +66,13 @@ fn refuse_core_dumps() {
 
 fn execute(args: Args) -> Result<(), Failure> {
     let Args { command, config_check, shared } = args;
+    // `shared` holds the options that every command takes, such as the sources of the configuration.
     if config_check {
         let mut loaded = Config::load(shared.sources())?;
         loaded.warnings.extend(check_agent(shared.sources())?);
         let config = print_warnings(loaded).value;
         check_threads()?;
+        // A report on the configured Postgres and RabbitMQ servers.
         let servers = runtime()?.block_on(check::servers(&config))?;
         return print(&format!("the configuration is valid\n{servers}"));
     }
@@ -81,18 +85,18 @@ fn execute(args: Args) -> Result<(), Failure> {
         Some(Command::Init { data_dir, advertise }) => {
             let config = load_config(&shared)?;
             warn_of_loopback(&config, &advertise.host);
-            let made = runtime()?.block_on(init::init(&data_dir, &advertise, &config))?;
+            let created = runtime()?.block_on(init::init(&data_dir, &advertise, &config))?;
             print(&format!(
                 "cluster {} is ready\nrun: stratavored run --data-dir {}\nadmin context: {}\n",
-                made.cluster_id,
+                created.cluster_id,
                 data_dir.display(),
-                made.admin_file.display()
+                created.admin_file.display()
             ))
         }
         Some(Command::Join { data_dir, server, token_file, advertise }) => {
             let config = load_config(&shared)?;
             warn_of_loopback(&config, &advertise.host);
-            let request = join::Request { servers: server, token: token(&token_file)?, advertise };
+            let request = join::Request { servers: server, token: read_token(&token_file)?, advertise };
             let joined = runtime()?.block_on(join::join(&data_dir, request, &config))?;
             print(&format!(
                 "joined cluster {} as node {}\nrun: stratavored run --data-dir {}\n",
@@ -145,11 +149,11 @@ fn check_threads() -> Result<(), Failure> {
     threads::check_room(std::thread::available_parallelism().map_or(1, usize::from) + 16)
 }
 
-/// Log levels for libraries that warn about normal events, such as a single voter's election or a returned
-/// message. Their real failures reach this program as errors, which it logs itself.
+/// Log levels for libraries that warn about normal events, such as a single voter's election or a message that
+/// RabbitMQ returns. Their real failures reach this program as errors, which it logs itself.
 const QUIET: [(&str, &str); 3] = [("openraft", "error"), ("lapin", "off"), ("sqlx", "error")];
 
-fn token(file: &std::path::Path) -> Result<stratavore_certs::JoinToken, Failure> {
+fn read_token(file: &std::path::Path) -> Result<stratavore_certs::JoinToken, Failure> {
     stratavore_certs::JoinToken::read(file).map_err(|error| {
         Failure::saying(
             Code::Usage,

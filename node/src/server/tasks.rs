@@ -66,6 +66,7 @@ pub(crate) enum TaskKind {
     RemovedKeys,
     /// One subscription of an API client.
     Subscription,
+    /// Serves one host's calls about sessions, or runs the node's background work for sessions.
     Sessions,
 }
 
@@ -79,6 +80,7 @@ enum OnError {
 }
 
 impl TaskKind {
+    /// The task's name in the log, and what its failure leads to.
     const fn policy(self) -> (&'static str, OnError) {
         match self {
             Self::Accept => ("accept", OnError::Fatal),
@@ -114,7 +116,7 @@ impl TaskKind {
     }
 }
 
-/// Fatal messages wait here; the first one ends the process, so a few are plenty.
+/// The capacity of the channel for fatal failures. The first one ends the process, so a few are plenty.
 const FATAL_QUEUE: usize = 8;
 
 /// A group of tasks that is cancelled and awaited together. Groups form a tree: cancelling one cancels those below.
@@ -122,6 +124,7 @@ const FATAL_QUEUE: usize = 8;
 pub(crate) struct Tasks {
     tracker: TaskTracker,
     token: CancellationToken,
+    /// Takes the message of a failure that must end the process.
     fatal: mpsc::Sender<String>,
 }
 
@@ -137,7 +140,7 @@ impl Tasks {
         Self { tracker: TaskTracker::new(), token: self.token.child_token(), fatal: self.fatal.clone() }
     }
 
-    /// Cancelled when this group ends.
+    /// The token that is cancelled when this group is stopped.
     pub(crate) fn token(&self) -> &CancellationToken {
         &self.token
     }
@@ -178,7 +181,7 @@ fn handle_failure(kind: TaskKind, message: &str, fatal: &mpsc::Sender<String>) {
         OnError::Log => tracing::debug!(task = name, %message, "task ended"),
         OnError::Fatal => {
             tracing::error!(task = name, %message, "task ended");
-            // Full means that the process is about to exit for an earlier reason.
+            // A full channel means that the process is about to exit for an earlier reason.
             fatal.try_send(format!("{name} task: {message}")).ok();
         }
     }
@@ -203,7 +206,7 @@ mod tests {
 
     #[tokio::test]
     async fn stopping_a_group_leaves_the_one_above_running() {
-        let (tasks, _announced) = Tasks::root();
+        let (tasks, _fatal_errors) = Tasks::root();
         let group = tasks.group();
         let token = group.token().clone();
         group.spawn_infallible(TaskKind::AgentLink, async move { token.cancelled().await });

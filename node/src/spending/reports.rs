@@ -15,6 +15,7 @@ use crate::convert::spending::{report_of, terms};
 pub struct Reports {
     host: HostId,
     all: Vec<UsageReport>,
+    /// Identifies the price list that the host already has.
     prices_version: bytes::Bytes,
 }
 
@@ -42,9 +43,11 @@ impl Reports {
         renewals.chain([Command::ChargeUsage(ChargeUsage { host: self.host, reports })]).collect()
     }
 
+    /// Tells the host, for each report, what the session may still spend. The price list is included if the host's is outdated.
     #[must_use]
     pub fn answer(&self, state: &State, now: Millis) -> UsageAnswer {
         let terms_for = |report: &UsageReport| {
+            // A meter records the spending of one start of a session. A host gets terms only for its own meters.
             let own = meter(state, report.session, report.epoch).filter(|meter| meter.host == self.host);
             own.map(|meter| terms(state, now, meter)).unwrap_or_default()
         };

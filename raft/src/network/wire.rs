@@ -63,9 +63,9 @@ pub(super) fn vote_request_to_pb(request: &VoteRequest<TypeConfig>) -> pb::VoteR
 }
 
 pub(super) fn vote_request_from_pb(request: pb::VoteRequest) -> Result<VoteRequest<TypeConfig>, RecordError> {
-    let mut vote = VoteRequest::new(required_vote(request.vote)?, request.last.map(log_id_from_pb));
-    vote.leadership_transfer = request.leadership_transfer;
-    Ok(vote)
+    let mut converted = VoteRequest::new(required_vote(request.vote)?, request.last.map(log_id_from_pb));
+    converted.leadership_transfer = request.leadership_transfer;
+    Ok(converted)
 }
 
 pub(super) fn vote_response_to_pb(response: &VoteResponse<TypeConfig>) -> pb::VoteResponse {
@@ -135,7 +135,7 @@ pub(super) fn transfer_result_from_pb(
     })
 }
 
-/// For fuzzing: tries to decode `bytes` as each of six messages of the raft port. Returns, for each, the re-encoded message or the error.
+/// For fuzzing: tries to decode `bytes` as each of the six messages above. Returns, for each, the re-encoded message or the error.
 pub fn peer_messages(bytes: &[u8]) -> [Result<Vec<u8>, String>; 6] {
     [
         reencode(bytes, append_from_pb, |request| append_to_pb(&request)),

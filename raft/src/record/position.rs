@@ -59,6 +59,7 @@ pub(crate) fn membership_from_pb(membership: pb::Membership) -> Result<Membershi
         .into_iter()
         .map(|(id, member)| (id, Member { raft_address: member.raft_address }))
         .collect();
+    // `configs` holds the sets of voters: one normally, two during a change, and none before the cluster is initialised.
     if configs.is_empty() && nodes.is_empty() {
         return Ok(Membership::default());
     }

@@ -48,6 +48,7 @@ pub struct AppliedBatch {
 #[derive(Default)]
 pub(crate) struct Image {
     pub(crate) state: model::State,
+    /// The last applied entry.
     pub(crate) applied: Option<LogId>,
     pub(crate) membership: StoredMembership,
 }
@@ -55,7 +56,7 @@ pub(crate) struct Image {
 /// The function that applies one entry. It is [`model::apply`] except in tests.
 pub(crate) type Apply = fn(&mut model::State, &mut Changes, LogPosition, &model::Entry) -> model::Outcome;
 
-/// A handle to the state, shared by openraft, the node's callers and the raft port. Cheap to clone.
+/// A handle to the state, shared by openraft, the rest of the node, and the server for other nodes' Raft calls. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct StateStore {
     inner: Arc<Inner>,
@@ -74,12 +75,16 @@ impl WeakStateStore {
 }
 
 struct Inner {
+    /// The paths in the data directory.
     layout: Layout,
+    /// The node and cluster that the database belongs to.
     identity: Identity,
     apply: Apply,
     image: RwLock<Image>,
     db: RwLock<Arc<StateDb>>,
+    /// The newest snapshot, if there is one.
     snapshot: Mutex<Option<(SnapshotMeta, Arc<SnapshotDir>)>>,
+    /// Publishes the index of the last applied entry.
     applied: watch::Sender<u64>,
     changes: broadcast::Sender<Arc<AppliedBatch>>,
     replies: Replies,
@@ -89,6 +94,7 @@ struct Inner {
     /// Held while the image and the database are changed: when entries are applied, a snapshot is installed, or the state is rebuilt.
     writing: tokio::sync::Mutex<()>,
     counters: Arc<Counters>,
+    /// Records the first failure that the node cannot survive.
     fatal: Fatal,
     /// Dropped last: tells [`StateStore::closed`] that the database is closed.
     closed: watch::Sender<()>,
@@ -103,9 +109,10 @@ fn create_numbered(layout: &Layout, identity: &Identity, number: u64) -> Result<
     let state = layout.state();
     fs::create_dir_all(layout.snapshots()).map_err(OpenError::io(&state))?;
     let path = state.join(database_name(number));
-    let store = StateDb::open(&path, true)?;
+    let create_if_missing = true;
+    let state_db = StateDb::open(&path, create_if_missing)?;
     let write = || -> io::Result<()> {
-        let db = store.db()?;
+        let db = state_db.db()?;
         let mut batch = WriteBatch::default();
         put_identity(db, &mut batch, identity)?;
         db.write(batch).map_err(to_io)?;
@@ -158,7 +165,8 @@ impl StateStore {
         fatal: Fatal,
     ) -> Result<Self, OpenError> {
         let path = active_database(&layout)?;
-        let db = StateDb::open(&path, false)?;
+        let create_if_missing = false;
+        let db = StateDb::open(&path, create_if_missing)?;
         let damaged = |error: io::Error| crate::db::corrupt(path.clone(), error.to_string());
         identity.check(&path, db.identity().map_err(damaged)?)?;
         let image = Image {
@@ -189,6 +197,7 @@ impl StateStore {
             fatal,
             closed: watch::Sender::new(()),
         };
+        // Set the applied index from which callers wait for replies. Earlier entries have none.
         inner.replies.applied(*inner.applied.borrow(), []);
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -281,6 +290,7 @@ impl StateStore {
         let _replaced = {
             let mut current = self.image_mut();
             let mut active = self.inner.db.write().unwrap_or_else(PoisonError::into_inner);
+            // The old database's directory is deleted when its last user drops it.
             active.supersede();
             *active = Arc::new(db);
             std::mem::replace(&mut *current, image)

@@ -19,9 +19,11 @@ const FRAME_INTERVAL: Duration = Duration::from_millis(33);
 pub(super) struct Screen {
     out: Sink,
     err: Sink,
+    /// Set while the terminal is lent to the runner.
     lent: Option<LentTerminal>,
     /// Computes the bytes for a lent terminal, which [`Self::flush`] writes.
     pub(super) display: Display,
+    /// When the next repaint is due, if one is pending.
     paint_at: Option<Instant>,
 }
 
@@ -70,7 +72,8 @@ impl Screen {
         Ok(())
     }
 
-    /// Shows output of the runner. For a lent terminal it is buffered until [`Self::flush`].
+    /// Shows output of the runner; `stderr` says which of its streams the data is from. For a lent terminal the data is buffered
+    /// until [`Self::flush`].
     ///
     /// # Errors
     /// When it cannot be written.
@@ -106,7 +109,7 @@ impl Screen {
 }
 
 impl Drop for Screen {
-    /// Removes the overlays and restores the terminal. Write errors are ignored, because a closed output needs no cleanup.
+    /// Removes any question or notice and restores the terminal. Write errors are ignored, because a closed output needs no cleanup.
     fn drop(&mut self) {
         if let Some(lent) = &mut self.lent {
             self.display.set_question("");

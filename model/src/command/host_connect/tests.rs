@@ -4,12 +4,17 @@
 //! leader's declaration that runners on a silent host are dead, so that they may start elsewhere; it is said to cover those runners. A
 //! runner is lost while the cluster cannot tell whether it runs. An ended runner is settled once it is proven that none of its processes is
 //! left.
+//!
+//! `lab.connect` takes a host, its boot id, the number of the connection, and the runners that the host lists. `lab.connect_seen` also
+//! takes the newest log position that the host has seen. The number in `lab.observed` is the revision of the report. The flag of
+//! `lab.placed` says that the runner is known to run, and that of `lab.kill` means force.
 
 use super::*;
 use crate::command::RaiseIncarnation;
 use crate::lab::{HOLD_WAITED, Lab};
 use crate::{Command, RunnerId, ShownState, query};
 
+/// A cluster with one host, on which one runner is running.
 fn running() -> (Lab, HostId, RunnerId, Epoch) {
     let mut lab = Lab::new();
     let host = lab.host("a", 4);
@@ -72,10 +77,10 @@ fn p8_a_runner_sent_after_a_reboot_is_not_ended_by_it() {
     let mut lab = Lab::new();
     lab.create_project("web", 3).unwrap();
     let (a, _) = lab.two_hosts(4);
-    let (ran, before) = lab.placed(a, OnDisconnect::Stop, true);
+    let (ran, ran_epoch) = lab.placed(a, OnDisconnect::Stop, true);
     let unsent = lab.launch("web", 1)[0];
     lab.assign(unsent, a).unwrap();
-    lab.connect_seen(a, "boot-a2", 2, Some(before), vec![]);
+    lab.connect_seen(a, "boot-a2", 2, Some(ran_epoch), vec![]);
     let epoch = lab.state.runner(unsent).unwrap().epoch.unwrap();
     assert_eq!(Some(epoch), lab.state.host(a).unwrap().host_epoch);
     lab.report(a, vec![lab.observed(unsent, epoch, 1, RunnerState::Running)]).unwrap();
@@ -93,8 +98,8 @@ fn p8_a_clones_report_does_not_end_a_runner_of_the_original() {
     let (runner, epoch) = lab.placed(a, OnDisconnect::Stop, true);
     lab.connect(a, "boot-copy", 2, vec![]);
     let exit = Some(crate::Exit { reason: "shim_lost".into(), ..Default::default() });
-    let nothing = lab.observed(runner, epoch, 1000, RunnerState::Failed);
-    lab.report(a, vec![Observation { exit, reason: "shim_lost".into(), ..nothing }]).unwrap();
+    let failed = lab.observed(runner, epoch, 1000, RunnerState::Failed);
+    lab.report(a, vec![Observation { exit, reason: "shim_lost".into(), ..failed }]).unwrap();
     let record = lab.state.runner(runner).unwrap();
     assert_eq!((record.state, record.lost), (RunnerState::Running, Some(Lost::HostRebooted)));
     assert_eq!(lab.confirm_reboot(a, HOLD_WAITED).unwrap(), [runner]);
@@ -108,11 +113,11 @@ fn p30_a_repeated_report_of_an_old_end_does_not_affect_a_later_start() {
     let (a, b) = lab.two_hosts(4);
     let raise = RaiseIncarnation { n: 2, nonce: [9; 16], reason: "restore".into() };
     lab.system(Command::RaiseIncarnation(raise)).unwrap();
-    let (runner, lost) = (lab.fresh_runner_id(), Epoch { incarnation: 1, index: 900 });
-    lab.connect(a, "boot-a", 2, vec![lab.observed(runner, lost, 3, RunnerState::Running)]);
+    let (runner, old_epoch) = (lab.fresh_runner_id(), Epoch { incarnation: 1, index: 900 });
+    lab.connect(a, "boot-a", 2, vec![lab.observed(runner, old_epoch, 3, RunnerState::Running)]);
     lab.connect(b, "boot-b", 2, vec![]);
     lab.restart(runner).unwrap();
-    let ended = lab.observed(runner, lost, 4, RunnerState::Terminated);
+    let ended = lab.observed(runner, old_epoch, 4, RunnerState::Terminated);
     lab.report(a, vec![ended.clone()]).unwrap();
     let epoch = lab.assign(runner, a).unwrap();
     lab.report(a, vec![lab.observed(runner, epoch, 1, RunnerState::Running)]).unwrap();
@@ -165,16 +170,16 @@ fn p3_a_fenced_host_is_admitted_only_when_no_covered_runner_is_alive() {
     let connect = Command::HostConnect(lab.connect_command(a, "boot-a", 2, None, alive));
     let refused = lab.as_host(a, connect.clone()).unwrap_err();
     assert_eq!(refused.code, Code::CoveredAlive);
-    let named: Vec<_> = query::covered(&lab.state, a).map(|one| (one.runner, one.epoch)).collect();
-    assert_eq!(named, [(runner, epoch)]);
+    let covered: Vec<_> = query::covered(&lab.state, a).map(|start| (start.runner, start.epoch)).collect();
+    assert_eq!(covered, [(runner, epoch)]);
     // The host is refused even if the runner has started elsewhere by now.
     lab.assign(runner, b).unwrap();
     assert_eq!(lab.as_host(a, connect).unwrap_err().code, Code::CoveredAlive);
-    let before = lab.state.host(a).unwrap().fenced;
+    let fenced_epoch = lab.state.host(a).unwrap().fenced;
     let dead = vec![lab.observed(runner, epoch, 2, RunnerState::Failed)];
     lab.connect(a, "boot-a", 3, dead);
     let host = lab.state.host(a).unwrap();
-    assert!(host.host_epoch > before && host.fenced.is_none() && host.covered.is_empty());
+    assert!(host.host_epoch > fenced_epoch && host.fenced.is_none() && host.covered.is_empty());
     assert_eq!(shown(&lab, runner), ShownState::Starting, "its new life goes on");
 }
 
