@@ -23,8 +23,10 @@ pub(crate) struct Membership {
     pub(crate) name: String,
     pub(crate) cluster_id: String,
     pub(crate) incarnation: u64,
+    /// The host's capacity for runners.
     pub(crate) slots: u32,
     pub(crate) labels: BTreeMap<String, String>,
+    /// The gateways that the join returned.
     pub(crate) nodes: Vec<Gateway>,
 }
 
@@ -45,10 +47,10 @@ pub(crate) struct Trust {
     pub(crate) nodes: Vec<Gateway>,
     /// Key hashes of registered nodes, in base32.
     pub(crate) trusted: Vec<String>,
-    /// The number and, below, the random nonce of the incarnation that this host last connected to; 0 and empty before the first
-    /// connection (rule P1).
+    /// The incarnation that this host last connected to; 0 before the first connection (rule P1).
     #[serde(default)]
     pub(crate) incarnation: u64,
+    /// The random bytes that identify that incarnation, in hex; empty before the first connection.
     #[serde(default)]
     pub(crate) nonce: String,
 }
@@ -87,12 +89,12 @@ impl Membership {
 
     pub(crate) fn load(dir: &DataDir) -> Result<Self, MembershipError> {
         Self::find(dir)?.ok_or_else(|| {
-            let shown = dir.root().display().to_string();
-            let of_node = dir.root().join("node.json").exists();
-            if of_node {
-                MembershipError::OfNode { dir: shown }
+            let dir_text = dir.root().display().to_string();
+            let belongs_to_node = dir.root().join("node.json").exists();
+            if belongs_to_node {
+                MembershipError::OfNode { dir: dir_text }
             } else {
-                MembershipError::Missing { dir: shown }
+                MembershipError::Missing { dir: dir_text }
             }
         })
     }
@@ -115,7 +117,7 @@ impl Trust {
         Self { nodes: rendezvous_order(&membership.host_id, &membership.nodes), ..Self::default() }
     }
 
-    /// Applies a welcome or an update; empty lists keep the known values.
+    /// Returns the bundle with the nodes and keys that a gateway has sent. An empty list keeps the known values.
     pub(crate) fn updated(&self, nodes: &[v1::NodeAddress], trusted: &[v1::TrustedNode]) -> Self {
         let nodes = Gateway::of_nodes(nodes);
         let trusted: Vec<String> =
@@ -127,7 +129,7 @@ impl Trust {
         }
     }
 
-    /// Applies an accepted welcome.
+    /// Returns the bundle with the incarnation, nodes and keys of an accepted welcome.
     pub(crate) fn welcomed(&self, welcome: &v1::Welcome) -> Self {
         let nonce = data_encoding::HEXLOWER.encode(&welcome.incarnation_nonce);
         Self { incarnation: welcome.incarnation, nonce, ..self.updated(&welcome.nodes, &welcome.trusted) }
@@ -161,6 +163,7 @@ impl Trust {
     }
 }
 
+/// Reads the SHA-256 hash of a public key; `None` if the length is wrong.
 fn spki(bytes: &[u8]) -> Option<SpkiHash> {
     <[u8; 32]>::try_from(bytes).ok().map(SpkiHash)
 }

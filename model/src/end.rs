@@ -1,7 +1,8 @@
 //! Decides whether a runner starts again after an epoch (one start of it) has ended. Every command that ends a runner uses this table.
 //! The decision depends only on the cause (rows) and on what the user requested (columns), not on how the cluster learned of the end.
 //! The first two columns are the values of `--on-disconnect`: without contact to the leader, a `keep` runner runs on and a `stop` runner
-//! stops. The next two are values of `--restart`. Parking means that a session releases its host to resume later.
+//! stops. The next two are values of `--restart`. Parking means that a session releases its host to resume later, and draining a host
+//! means moving its runners off it.
 //!
 //! ```text
 //!                                            --on-disconnect
@@ -33,7 +34,7 @@ pub(crate) mod version_5;
 /// memory, and is not chosen again.
 const MEMORY_BACKOFF_STEPS: u32 = 3;
 
-/// What ended an epoch: a row of the table.
+/// What ended an epoch: a row of the table. "It" is the runner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cause {
     /// Its command exited successfully.
@@ -44,8 +45,8 @@ pub(crate) enum Cause {
     Person,
     /// Its host could not start it. Another one may have the program, the directory, or room for a process.
     StartFailed,
-    /// The machine failed, or the cluster gave up on it: it had no contact for too long, rebooted, shut down or was removed, or the process
-    /// that supervises the runner died.
+    /// The machine failed, or the cluster gave up on it. The host had no contact for too long, rebooted, shut down or was removed, or the
+    /// process that supervises the runner died.
     Machine,
     /// The cluster stopped it in order to start it again: for a restart, a move, parking, or the drain of its host.
     Drain,
@@ -103,9 +104,11 @@ impl Cause {
     pub(crate) fn of(runner: &RunnerRecord, end: &End) -> Self {
         let exit = end.exit.as_ref();
         let exit_reason = exit.map(|exit| exit.reason.as_str()).filter(|reason| !reason.is_empty());
+        // A reason is one word, optionally followed by a colon and details.
         let word = exit_reason.unwrap_or(&end.reason).split(':').next().unwrap_or_default();
         match word {
             _ if parking::is_for_memory(runner, end) => Self::Memory,
+            // `marks.moves` says that the runner was asked to stop in order to continue on another host.
             "" if exit.is_none() && runner.marks.moves => Self::Drain,
             "" | "exited" => match exit.and_then(|exit| exit.code) {
                 Some(0) => Self::Success,
@@ -149,6 +152,7 @@ pub(crate) enum Next {
     /// It stays ended, since its command failed too often in a row.
     GaveUp,
     Again {
+        /// The runner's restart counters, and the earliest time of its next start.
         retry: Retry,
         /// The reason that the restart event shows.
         why: String,
@@ -158,12 +162,13 @@ pub(crate) enum Next {
 /// Decides what follows `end` at cluster time `now`. `runner` is the row before the end is recorded.
 pub(crate) fn decide(runner: &RunnerRecord, end: &End, now: Millis) -> Next {
     let retry = runner.retry.clone().unwrap_or_default();
+    // A start that lasted long enough is stable, and resets the counts of consecutive restarts.
     // A placement time in the future means that the clock has since been set back (rule P4).
     let stable = retry.placed_at > now || now.since(retry.placed_at) >= STABLE_MS;
     let before = if stable { Retry { attempts: 0, involuntary_restarts: 0, ..retry } } else { retry };
     let cause = Cause::of(runner, end);
-    // A host that cannot guarantee to kill a runner runs it as `keep`, even if `stop` was requested (rule P11). A new boot id may come from
-    // a clone of the machine, so such a runner may still run on the original. Only a person may restart it.
+    // A host that cannot guarantee to kill a runner runs it as `keep`, even if `stop` was requested (rule P11). What looks like a reboot
+    // may be a clone of the machine, so such a runner may still run on the original. Only a person may restart it.
     let may_still_run = end.reason == HOST_REBOOTED && runner.on_disconnect == OnDisconnect::Keep;
     match action_for(cause, Requested::of(runner)) {
         Action::Elsewhere if may_still_run && runner.spec.on_disconnect == OnDisconnect::Stop => Next::Stays,
@@ -183,16 +188,14 @@ pub(crate) fn decide(runner: &RunnerRecord, end: &End, now: Millis) -> Next {
                 0 => end.reason.clone(),
                 _ => format!("{}; again in {} s", end.reason, delay_ms / 1000),
             };
-            let setbacks = before.involuntary_restarts.saturating_add(1);
-            Next::Again {
-                retry: Retry { involuntary_restarts: setbacks, ..before }.after(now, delay_ms),
-                why,
-            }
+            let involuntary_restarts = before.involuntary_restarts.saturating_add(1);
+            Next::Again { retry: Retry { involuntary_restarts, ..before }.after(now, delay_ms), why }
         }
         Action::Policy => by_policy(runner, end, before, now),
     }
 }
 
+/// Applies the runner's `--restart` policy. `before` holds the restart counters without this end.
 fn by_policy(runner: &RunnerRecord, end: &End, before: Retry, now: Millis) -> Next {
     let policy = runner.spec.restart;
     if policy == RestartPolicy::OnFailure && before.attempts >= RESTARTS_MAX {

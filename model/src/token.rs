@@ -11,10 +11,10 @@ use crate::identity::{Actor, Role, SpkiHash};
 use crate::role::Roles;
 use crate::time::Millis;
 
-/// Lifetime of a token whose creator named none.
+/// Lifetime of a token whose creator did not choose one.
 pub const TTL_MS_DEFAULT: u64 = 300_000;
 
-/// The longest lifetime of a token. One that is needed later should be created later.
+/// The longest lifetime of a token. A token that is needed after that time should be created closer to its use.
 pub const TTL_MS_MAX: u64 = 7 * crate::time::DAY_MS;
 
 /// What became of a token. Expiry is not stored: see [`TokenRecord::shown_state`].
@@ -36,15 +36,16 @@ pub enum TokenState {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct TokenRecord {
     pub id: TokenId,
+    /// Whether the token admits a node, a host or a user.
     pub role: Role,
     pub secret_sha256: [u8; 32],
-    /// Given to the host that joins with it.
+    /// For a host's token, the labels that the host gets.
     pub labels: Labels,
     pub created_at: Millis,
     pub expires_at: Millis,
     pub created_by: Actor,
     pub state: TokenState,
-    /// The roles of the person who joins with it; none = admin.
+    /// For a user's token, the roles that decide what the user may do. `None` makes the user an admin.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub roles: Option<Arc<Roles>>,
 }

@@ -13,8 +13,8 @@ use crate::cluster::reserve;
 #[derive(Debug, Clone)]
 pub(crate) struct Fatal {
     reason: Arc<watch::Sender<Option<String>>>,
-    /// The path of the reserve file. It is deleted on a full disk, so that the restarted process has space to open its databases (rule
-    /// P26 in docs/protocol.md).
+    /// The path of a file that only holds disk space in reserve. It is deleted on a full disk, so that the restarted process has space
+    /// to open its databases (rule P26 in docs/protocol.md).
     reserve: PathBuf,
 }
 
@@ -23,7 +23,7 @@ impl Fatal {
         Self { reason: Arc::new(watch::Sender::new(None)), reserve }
     }
 
-    /// Reports that the storage operation `doing` failed. If the disk is full, this also deletes the reserve file.
+    /// Reports that a storage operation failed; `doing` names it. If the disk is full, this also deletes the reserve file.
     pub(crate) fn storage(&self, doing: &str, error: &io::Error) {
         let mut reason = format!("{doing} failed: {error}");
         if error.kind() == io::ErrorKind::StorageFull {
@@ -36,17 +36,19 @@ impl Fatal {
         self.report(reason);
     }
 
+    /// Logs a failure, and remembers it if it is the first.
     pub(crate) fn report(&self, reason: String) {
         tracing::error!(%reason, "fatal");
         self.reason.send_if_modified(|first| {
-            let new = first.is_none();
-            if new {
+            let is_first = first.is_none();
+            if is_first {
                 *first = Some(reason);
             }
-            new
+            is_first
         });
     }
 
+    /// The reason of the first failure, if there was one.
     pub(crate) fn get(&self) -> Option<String> {
         self.reason.borrow().clone()
     }

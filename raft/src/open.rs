@@ -1,7 +1,8 @@
 //! Opens a node: opens its log and state databases, checks them, and starts openraft.
 //!
 //! The main check uses the high-water mark, or "mark": a separate file that records how far the log had been synced. A node whose log
-//! ends below its mark has lost entries that it acknowledged, and must not start (rule P19 in docs/protocol.md).
+//! ends below its mark has lost entries that it acknowledged, and must not start (rule P19 in docs/protocol.md). The log's `Tail` holds
+//! what the mark is compared with: the stored vote, and the last, purged and committed positions.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -61,6 +62,7 @@ pub(crate) struct Stores {
     pub(crate) log: LogStore,
     pub(crate) state: StateStore,
     pub(crate) counters: Arc<Counters>,
+    /// Collects the failures that must stop the node.
     pub(crate) fatal: Fatal,
 }
 
@@ -106,8 +108,10 @@ pub(crate) fn open_stores(layout: &Layout, identity: Identity) -> Result<Stores,
         return Err(OpenError::NotInitialized { dir: layout.root().to_path_buf() });
     }
     let log_dir = layout.log();
-    let log = db::open_log(&log_dir, false, Recovery::RefuseDamage)?;
+    let create = false;
+    let log = db::open_log(&log_dir, create, Recovery::RefuseDamage)?;
     let damaged = |error: io::Error| db::corrupt(log_dir.clone(), error.to_string());
+    // The log database records which node and cluster it belongs to.
     identity.check(&log_dir, read_cell(&log, Cell::Identity).map_err(damaged)?)?;
     let tail = match Tail::scan(&log).map_err(damaged)? {
         Scan::Intact(tail) => tail,
@@ -118,16 +122,17 @@ pub(crate) fn open_stores(layout: &Layout, identity: Identity) -> Result<Stores,
     let state =
         StateStore::open(layout.clone(), identity, stratavore_model::apply, counters.clone(), fatal.clone())?;
     check_version(layout, &state)?;
-    let file = open_mark(layout)?;
-    check_mark(layout, &tail, &state, file.written())?;
+    let mark_file = open_mark(layout)?;
+    check_mark(layout, &tail, &state, mark_file.written())?;
+    // The reserve file holds disk space that is given back when the disk runs full.
     if let Err(error) = reserve::ensure(&layout.reserve()) {
         // This is only a warning. The node must be able to start on a full disk, so that an operator can clean up through it (rule P26).
         tracing::warn!(%error, "the reserve file could not be made; free disk space");
     }
-    assemble(log, tail, file, state, counters, fatal)
+    assemble(log, tail, mark_file, state, counters, fatal)
 }
 
-/// Refuses a cluster version that is newer than this program, which would apply entries differently from the other nodes (rule P22).
+/// Refuses a cluster version that is newer than this program knows. This node would apply entries differently from the others (rule P22).
 fn check_version(layout: &Layout, state: &StateStore) -> Result<(), OpenError> {
     let known = stratavore_model::NEWEST_CLUSTER_VERSION;
     let found = state.image().state.cluster().map_or(0, |cluster| cluster.version);
@@ -141,7 +146,7 @@ fn check_version(layout: &Layout, state: &StateStore) -> Result<(), OpenError> {
 pub(crate) fn assemble(
     log: rocksdb::DB,
     tail: Tail,
-    file: MarkFile,
+    mark_file: MarkFile,
     state: StateStore,
     counters: Arc<Counters>,
     fatal: Fatal,
@@ -152,7 +157,7 @@ pub(crate) fn assemble(
     let start = || {
         // After a crash, the log may contain unsynced entries. Sync them before the mark records them as durable.
         log.flush_wal(true).map_err(db::to_io)?;
-        let mark = MarkKeeper::start(file, durable, move |error| reporter.report(error))?;
+        let mark = MarkKeeper::start(mark_file, durable, move |error| reporter.report(error))?;
         LogStore::start(log, tail, mark, counters.clone(), fatal.clone())
     };
     let log = start().map_err(OpenError::io(path))?;
@@ -177,7 +182,7 @@ pub(crate) fn open_mark(layout: &Layout) -> Result<MarkFile, OpenError> {
 fn check_mark(layout: &Layout, tail: &Tail, state: &StateStore, mark: &Mark) -> Result<(), OpenError> {
     let snapshot = state.snapshot().as_ref().and_then(|(meta, _)| meta.last_log_id);
     let have = tail.last.max(tail.purged).max(snapshot).max(state.image().applied);
-    let below = |have: String, mark: String| OpenError::BelowHighWaterMark {
+    let below_mark = |have: String, mark: String| OpenError::BelowHighWaterMark {
         dir: layout.root().to_path_buf(),
         have,
         mark,
@@ -188,18 +193,18 @@ fn check_mark(layout: &Layout, tail: &Tail, state: &StateStore, mark: &Mark) -> 
         None => "no entry".to_string(),
     };
     if !reaches(have.as_ref(), mark.last.as_ref()) {
-        return Err(below(entry(have), entry(mark.last)));
+        return Err(below_mark(entry(have), entry(mark.last)));
     }
     let term = |vote: Option<crate::types::Vote>| vote.map_or(0, |vote| vote.leader_id.term);
     if term(tail.vote) < term(mark.vote) {
-        return Err(below(
+        return Err(below_mark(
             format!("a vote of term {}", term(tail.vote)),
             format!("term {}", term(mark.vote)),
         ));
     }
     // The saved commit position is written after the entries it names, so an intact log never ends before it.
     if tail.committed.next_index() > have.next_index() {
-        return Err(below(entry(have), format!("{} committed", entry(tail.committed))));
+        return Err(below_mark(entry(have), format!("{} committed", entry(tail.committed))));
     }
     Ok(())
 }
@@ -223,19 +228,21 @@ impl Handle {
         if !alone {
             return Ok(());
         }
-        raft.trigger().elect(false).await.map_err(|error| OpenError::Core(error.to_string()))?;
+        let pre_vote = false;
+        raft.trigger().elect(pre_vote).await.map_err(|error| OpenError::Core(error.to_string()))?;
         self.wait_to_lead().await
     }
 
     /// Waits until this node leads and has committed an entry of its term.
     pub(crate) async fn wait_to_lead(&self) -> Result<(), OpenError> {
-        let core = |error: String| OpenError::Core(self.fatal_reason().unwrap_or(error));
+        let failed = |error: String| OpenError::Core(self.fatal_reason().unwrap_or(error));
         self.raft()
             .wait(Some(SINGLE_ELECTION_TIMEOUT))
             .metrics(|metrics| metrics.state == ServerState::Leader, "leading as the only voter")
             .await
-            .map_err(|error| core(error.to_string()))?;
-        self.linearize().await.map_err(|error| core(error.to_string()))?;
+            .map_err(|error| failed(error.to_string()))?;
+        // A linearizable read returns only after that commit.
+        self.linearize().await.map_err(|error| failed(error.to_string()))?;
         Ok(())
     }
 }

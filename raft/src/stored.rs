@@ -35,5 +35,6 @@ pub fn check_snapshot_part(bytes: &[u8]) -> Result<(), String> {
 /// # Errors
 /// A description of what is malformed.
 pub fn check_backup_header(body: &[u8]) -> Result<backup::BackupHeader, String> {
+    // The path appears only in error messages.
     backup::decode_header(std::path::Path::new("backup"), body).map_err(|error| error.to_string())
 }

@@ -9,8 +9,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use stratavore_model as model;
 
 openraft::declare_raft_types!(
-    /// `leader_id_std` allows only one leader per term, as in standard Raft. Entries that are valid in one term only rely on this (rule
-    /// P7 in docs/protocol.md).
+    /// `leader_id_std` allows only one leader per term, as in standard Raft. Some entries are valid only in the term in which the leader
+    /// made them, and that check relies on this (rule P7 in docs/protocol.md).
     pub(crate) TypeConfig:
         D = Command,
         R = Response,
@@ -27,12 +27,11 @@ pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
 pub(crate) type CommittedLeaderId = alias::CommittedLeaderIdOf<TypeConfig>;
 pub(crate) type Membership = openraft::Membership<u64, Member>;
 
-/// A log id from its two numbers.
 pub(crate) fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(CommittedLeaderId::new(term), index)
 }
 
-/// A node's entry in the configuration: the address of its raft port.
+/// What the Raft membership stores about a node: the address of its Raft port.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Member {
     pub(crate) raft_address: String,
@@ -65,7 +64,7 @@ impl fmt::Display for Command {
     }
 }
 
-// openraft requires serde, but this crate stores and sends commands through `record` and `codec` instead.
+// openraft requires serde, but this crate stores and sends commands through its modules `record` and `codec` instead.
 impl Serialize for Command {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_bytes(&self.bytes)

@@ -67,17 +67,19 @@ pub(super) fn accept(
     }
 }
 
-/// Trusts the CA that a node announced when it accepted this host, if it is a new one: the cluster changes its CA when a node was
-/// removed (rule P18 in docs/protocol.md). The CA decides which nodes are accepted only while the host has no list of node keys.
+/// Trusts the CA that a node announced when it accepted this host. Returns the changed credentials, or `None` if the CA is not new or
+/// cannot be stored. The cluster changes its CA when a node is removed (rule P18 in docs/protocol.md).
+///
+/// Normally the host accepts nodes by a list of their keys. It relies on the CA only while it has no such list.
 pub(super) fn follow_ca(dir: &DataDir, current: &Credentials, ca_der: &[u8]) -> Option<Credentials> {
     if ca_der.is_empty() || *ca_der == **current.ca_der() {
         return None;
     }
-    let trusting = current.trusting(ca_der);
-    match trusting.and_then(|trusting| trusting.save(&dir.pki(), "host").map(|()| trusting)) {
-        Ok(trusting) => {
+    let updated = current.trusting(ca_der);
+    match updated.and_then(|updated| updated.save(&dir.pki(), "host").map(|()| updated)) {
+        Ok(updated) => {
             info!("the cluster has another CA, which this host trusts from now on");
-            Some(trusting)
+            Some(updated)
         }
         Err(error) => {
             warn!(%error, "the cluster's new CA cannot be kept; the former one is used until the next connection");

@@ -1,6 +1,7 @@
 //! Fails over to another node while the current *link* (connection to a node) stays up (rule P17 in docs/protocol.md). The agent dials
-//! another node, sends its *hello* message, receives the node's *welcome*, and then tests the node with a lease renewal. It switches
-//! only when the answer, a *grant*, arrives.
+//! another node, sends its *hello* message, and receives the node's *welcome*. It then tests the node by asking for a *renewal* of the
+//! host's lease, as it does periodically on every link. It switches only when the answer, a *grant*, arrives. If the current node is
+//! stopping, the test is skipped.
 //!
 //! Once the agent has sent a hello on a new connection, the cluster may refuse the older one.
 
@@ -25,27 +26,27 @@ use crate::supervisor::FailoverCause;
 /// How many renewal periods a new node has to send its first grant; the current node had as many.
 const TRIAL_PERIODS: u32 = 2;
 
-/// The least time that a new node has for that: two default renewal periods.
+/// The least time that a new node has to send its first grant: two default renewal periods.
 const TRIAL_MIN: Duration = Duration::from_secs(4);
 
-/// The most messages that are buffered while the agent waits for that grant.
+/// The most messages that are buffered while the agent waits for the first grant.
 const EARLY_MAX: usize = 256;
 
 /// One failover attempt, aborted when dropped.
 #[derive(Debug)]
 pub(super) struct Failover {
     task: JoinSet<Result<Box<Welcomed>, Revoked>>,
-    kind: FailoverCause,
+    cause: FailoverCause,
     hello_sent: Arc<AtomicBool>,
 }
 
 impl Failover {
     /// Starts to search for a node to replace the node `current`. `hello_sent` says that an earlier attempt has already sent a hello.
-    pub(super) fn start(dialer: Dialer, current: u64, kind: FailoverCause, hello_sent: bool) -> Self {
+    pub(super) fn start(dialer: Dialer, current: u64, cause: FailoverCause, hello_sent: bool) -> Self {
         let hello_sent = Arc::new(AtomicBool::new(hello_sent));
         let mut task = JoinSet::new();
-        task.spawn(find_node(dialer, current, kind, Arc::clone(&hello_sent)));
-        Self { task, kind, hello_sent }
+        task.spawn(find_node(dialer, current, cause, Arc::clone(&hello_sent)));
+        Self { task, cause, hello_sent }
     }
 
     /// Waits for the new link. Cancel-safe.
@@ -53,15 +54,15 @@ impl Failover {
         self.task.join_next().await.and_then(Result::ok)
     }
 
-    /// Whether a new failover of `kind` must replace this one. Only a failover from an unresponsive node also redials that same node.
-    pub(super) fn is_superseded_by(&self, kind: FailoverCause) -> bool {
-        self.kind != FailoverCause::Unresponsive && kind == FailoverCause::Unresponsive
+    /// Whether a new failover for `cause` must replace this one. Only a failover from an unresponsive node also redials that same node.
+    pub(super) fn is_superseded_by(&self, cause: FailoverCause) -> bool {
+        self.cause != FailoverCause::Unresponsive && cause == FailoverCause::Unresponsive
     }
 
     /// Whether this failover can be cancelled now that the current link has answered a renewal. That is so if it began because the link
     /// was unresponsive, and it has not sent a hello yet (rule P14).
     pub(super) fn is_obsolete(&self) -> bool {
-        self.kind == FailoverCause::Unresponsive && !self.has_sent_hello()
+        self.cause == FailoverCause::Unresponsive && !self.has_sent_hello()
     }
 
     /// Whether a hello has been sent since the current link was established.
@@ -73,16 +74,16 @@ impl Failover {
 async fn find_node(
     dialer: Dialer,
     current: u64,
-    kind: FailoverCause,
+    cause: FailoverCause,
     hello_sent: Arc<AtomicBool>,
 ) -> Result<Box<Welcomed>, Revoked> {
     let mut backoff = Backoff::default();
     loop {
         let mut order = choose::order(&dialer.trust.nodes, Some(current));
-        // A node that has no leader or is stopping would be no better on a new connection.
-        order.retain(|node| kind == FailoverCause::Unresponsive || node.id != current);
+        // Skip the current node if it has no leader or is stopping, because it would be no better on a new connection.
+        order.retain(|node| cause == FailoverCause::Unresponsive || node.id != current);
         if let Some(welcomed) = dialer.dial_round(order, &hello_sent).await? {
-            if kind == FailoverCause::NodeStopping {
+            if cause == FailoverCause::NodeStopping {
                 return Ok(Box::new(welcomed));
             }
             if let Some(tested) = test_with_renewal(&dialer, welcomed).await {
@@ -93,12 +94,14 @@ async fn find_node(
     }
 }
 
-/// Sends a renewal to the new node, and returns the connection if the node grants it. Its other messages are kept in `early`.
+/// Sends a renewal to the new node, and returns the connection if the node grants it. The node's messages are kept in
+/// `welcomed.early`, to be handled after the switch.
 async fn test_with_renewal(dialer: &Dialer, mut welcomed: Welcomed) -> Option<Welcomed> {
     let host_epoch = welcomed.welcome.host_epoch;
+    // The task that supervises the runners builds the renewal. The host epoch identifies the lease to renew.
     let renewal = query_shell(&dialer.inputs, |reply| Input::Renewal(host_epoch, reply)).await?;
-    // The node has just readmitted this host under a new lease, so there is nothing to renew yet. That commit already shows that the
-    // node has a leader.
+    // The node has just readmitted this host under a new lease, so there is nothing to renew yet. Readmitting takes a Raft commit,
+    // which already shows that the node has a leader.
     let Some(renewal) = renewal else { return Some(welcomed) };
     let period = Duration::from_millis(welcomed.welcome.renew_ms);
     let limit = period.saturating_mul(TRIAL_PERIODS).max(TRIAL_MIN);

@@ -1,7 +1,8 @@
 //! The agent's control connection to one shim. A *shim* is the process that owns one runner's terminal and outlives the agent.
 //!
 //! A *viewer* is a client that is attached to that terminal, and the *driver* is the one viewer that may type. The shim's *lease* holds
-//! the deadline at which it kills the runner unless the agent sends a later one.
+//! the deadline at which it kills the runner unless the agent sends a later one. An *observation* is the shim's report of the runner's
+//! status.
 
 use std::collections::VecDeque;
 use std::io;
@@ -54,6 +55,7 @@ pub struct Client {
 
 #[derive(Debug)]
 struct Request {
+    /// The encoded request.
     frame: Vec<u8>,
     reply: oneshot::Sender<Result<Reply, ClientError>>,
 }
@@ -127,7 +129,7 @@ impl Client {
         decode(&self.request(wire::raw_frame(kind::SCREEN, &[])).await?.1)
     }
 
-    /// Types into the program without attaching, at most 64 KiB at once.
+    /// Types into the program without attaching, at most 64 KiB at once. `viewer` names the sender.
     ///
     /// # Errors
     /// Refused with `driver_taken` while there is a driver (unless `steal` is set), and with `runner_ended`, `input_full` or
@@ -162,7 +164,7 @@ impl Client {
         }
     }
 
-    /// Tells the shim of an ended runner to exit: its end has been acknowledged.
+    /// Tells the shim to exit, because the cluster has acknowledged the end of its runner.
     ///
     /// # Errors
     /// Refused with `running` if the runner has not ended.
@@ -173,7 +175,7 @@ impl Client {
     /// Opens a viewer, on a connection of its own.
     ///
     /// # Errors
-    /// Refused with `driver_taken` unless observing or stealing.
+    /// Refused with `driver_taken` if there is a driver already, unless `open` asks only to observe or to take the driver's place.
     pub async fn attach(&self, open: v1::AttachOpen, viewer: &str) -> Result<Attachment, ClientError> {
         for socket_path in &self.socket_paths {
             match attach::open(socket_path, open.clone(), viewer).await {
@@ -203,6 +205,7 @@ struct ConnectionTask {
     connection: Connection,
     status: watch::Sender<v1::Observation>,
     incoming: mpsc::Receiver<Request>,
+    /// Where to send the answers to the requests that have been written, oldest first.
     pending: VecDeque<oneshot::Sender<Result<Reply, ClientError>>>,
 }
 
@@ -263,6 +266,7 @@ pub(super) struct Connection {
 impl Connection {
     /// Connects and negotiates the protocol version.
     pub(super) async fn open(socket: &Path) -> Result<(Self, wire::Welcome), ClientError> {
+        // A socket's path has a length limit. The short path may lead through `_dir`, which must stay open until the connection is made.
         let (path, _dir) = short_socket_path(socket)?;
         let (reader, writer) = UnixStream::connect(path).await?.into_split();
         let mut connection = Self { reader, writer, buffer: BytesMut::new() };
@@ -303,6 +307,7 @@ pub(super) fn take_frame(buffer: &mut BytesMut) -> Result<Option<Reply>, ClientE
     match length {
         Some(length) if buffer.len() >= length => {
             let mut frame = buffer.split_to(length);
+            // The header is four bytes of length, then one byte of kind.
             let frame_kind = frame[4];
             frame.advance(wire::HEADER_BYTES);
             Ok(Some((frame_kind, frame)))
@@ -327,6 +332,7 @@ pub(super) fn decode<M: Message + Default>(body: &[u8]) -> Result<M, ClientError
     M::decode(body).map_err(|error| ClientError::Protocol(error.to_string()))
 }
 
+/// Decodes the shim's refusal into the error to report. `Err` means that the refusal itself cannot be decoded.
 pub(super) fn refusal(body: &[u8]) -> Result<ClientError, ClientError> {
     let refused: wire::Refused = decode(body)?;
     Ok(ClientError::Refused { code: refused.code, message: refused.message })

@@ -1,6 +1,6 @@
 //! Recovers from a reused connection number. The agent numbers its connections to the cluster, and the cluster refuses one whose number
 //! is not the highest that it has seen from this host (rule P14 in docs/protocol.md). After the agent's data directory is restored from
-//! a backup, its next numbers have all been used before.
+//! a backup, the numbers that it would use next have been used before, so it must skip past them.
 
 use stratavore_proto::v1;
 
@@ -8,8 +8,8 @@ use stratavore_proto::v1;
 /// the message, because nodes of the first release report it only there.
 #[must_use]
 pub fn highest_used_connection(refused: &v1::Refused) -> u64 {
-    let last = refused.message.rsplit(' ').next().filter(|_| refused.code == "stale_connection");
-    last.and_then(|number| number.parse().ok()).unwrap_or(0)
+    let last_word = refused.message.rsplit(' ').next().filter(|_| refused.code == "stale_connection");
+    last_word.and_then(|number| number.parse().ok()).unwrap_or(0)
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
-//! Enforces a runner's deadline: the time at which it must be dead unless the agent sends a later one, because the cluster may then
-//! start it elsewhere (rules P5, P10, P11 in docs/protocol.md). This file is part of the *shim*, the process that owns one runner's
-//! terminal and outlives the agent. So the deadline holds even if the agent dies.
+//! Enforces a runner's deadline. The runner must be dead by then, because the cluster may afterwards start it elsewhere (rules P5, P10,
+//! P11 in docs/protocol.md). The agent keeps sending later deadlines, as part of the runner's *lease*. This file is part of the *shim*,
+//! the process that owns one runner's terminal and outlives the agent. So the deadline holds even if the agent dies.
 //!
 //! The shim begins to stop the runner early enough for a graceful exit, and sends SIGKILL one second before the deadline. At the
 //! deadline a kernel timer kills the shim itself, even a suspended one, and the runner's cgroup or PID namespace is killed with it.
@@ -28,16 +28,17 @@ const FILE_BYTES: usize = 32;
 /// The deadline of this shim's runner.
 #[derive(Debug)]
 pub(super) struct Deadline {
+    /// Computes when each step of stopping is due.
     countdown: Countdown,
     timer: KillTimer,
-    /// The file that holds the deadline. From it an agent that finds the shim dead learns why, and the host's proxy for model requests
-    /// learns when to stop forwarding this runner's requests (rule S8).
+    /// The file that holds the deadline. An agent that finds the shim dead reads it to learn why. The host's proxy for model requests
+    /// reads it to learn when to stop forwarding this runner's requests (rule S8).
     path: PathBuf,
     file: Option<File>,
 }
 
 impl Deadline {
-    /// Starts the kernel's timer. Call this before the command is forked (rule P10).
+    /// Starts the kernel's timer. Call this before the command is forked (rule P10). Stopping begins `grace_ms` before the deadline.
     ///
     /// # Errors
     /// When the kernel's timer cannot be created, or the deadline is too close.
@@ -57,6 +58,7 @@ impl Deadline {
     /// Writes the deadline to its file. This is first called after the command has started, because creating a file can wait
     /// milliseconds for the file system's journal.
     pub(super) fn write_file(&mut self) {
+        // 0 means that there is no deadline.
         let deadline_ns = self.lease().deadline_ns;
         if self.file.is_none() && deadline_ns != 0 {
             let new = OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(&self.path);
@@ -72,11 +74,12 @@ impl Deadline {
         self.countdown.lease()
     }
 
-    /// Whether the runner has to be stopped now, and whether by force.
+    /// Returns `Some(false)` when a graceful stop must begin, and `Some(true)` when SIGKILL must be sent; each at most once.
     pub(super) fn due(&mut self) -> Option<bool> {
         self.countdown.due(boottime_ns())
     }
 
+    /// Takes a new deadline from the agent. An earlier deadline is ignored unless `to.lower` is set.
     pub(super) fn set(&mut self, to: wire::SetLease) -> io::Result<()> {
         if self.countdown.set(to) {
             self.set_timer()?;
@@ -102,7 +105,7 @@ impl Deadline {
         drop(self.set_timer());
     }
 
-    /// When it next needs to be polled, in ms of CLOCK_BOOTTIME.
+    /// When [`Self::due`] must next be called, in ms of CLOCK_BOOTTIME.
     pub(super) fn wake_ms(&self) -> Option<u64> {
         self.countdown.wake_ms()
     }

@@ -1,9 +1,9 @@
-//! Serves the QUIC streams that the *gateway* (the node that this host is connected to) opens for users: one for each request or
-//! *viewer*, a client that is attached to a runner's terminal. Most are passed on to the runner's *shim*, the process that owns that
-//! terminal.
+//! Serves the QUIC streams that this host's gateway opens for users. The *gateway* is the node that this host is connected to. It opens
+//! one stream for each request, and one for each *viewer*: a client that is attached to a runner's terminal. Most streams are passed on
+//! to the runner's *shim*, the process that owns that terminal.
 //!
-//! The streams are independent of each other and of the control stream. A slow one is held back by its own flow control and by the
-//! shim's queue limit, and delays no other.
+//! The streams are independent of each other and of the control stream, which carries the agent's own messages. A slow one is held back
+//! by its own flow control and by the shim's queue limit, and delays no other.
 
 mod attach;
 mod ended;
@@ -47,9 +47,9 @@ pub(crate) async fn accept(connection: quinn::Connection, sessions: Arc<Sessions
     let slots = Arc::new(Semaphore::new(STREAMS_MAX));
     while let Ok((send, recv)) = connection.accept_bi().await {
         let Ok(slot) = Arc::clone(&slots).acquire_owned().await else { return };
-        let (sessions, open) = (Arc::clone(&sessions), STREAMS_MAX - slots.available_permits());
+        let (sessions, open_count) = (Arc::clone(&sessions), STREAMS_MAX - slots.available_permits());
         tokio::spawn(async move {
-            serve(send, recv, &sessions, open).await;
+            serve(send, recv, &sessions, open_count).await;
             drop(slot);
         });
     }
@@ -67,7 +67,8 @@ fn limit(request: Option<&Request>) -> usize {
     }
 }
 
-async fn serve(send: SendStream, recv: RecvStream, sessions: &Arc<Sessions>, open: usize) {
+async fn serve(send: SendStream, recv: RecvStream, sessions: &Arc<Sessions>, open_count: usize) {
+    // The registry knows this host's runners and has the connections to their shims.
     let registry = &*sessions.registry;
     let mut reader = FrameReader::new(recv);
     let header = tokio::time::timeout(HEADER_TIMEOUT, reader.next::<v1::StreamHeader>()).await;
@@ -80,7 +81,7 @@ async fn serve(send: SendStream, recv: RecvStream, sessions: &Arc<Sessions>, ope
     let mut writer = Writer::new(send);
     let limit = limit(request.as_ref());
     let served = match request {
-        _ if open > limit => Err(StreamFailure::refused(
+        _ if open_count > limit => Err(StreamFailure::refused(
             "too_many",
             &format!("its host has {limit} streams open, the limit for this kind"),
         )),
@@ -89,10 +90,11 @@ async fn serve(send: SendStream, recv: RecvStream, sessions: &Arc<Sessions>, ope
         Some(Request::Screen(screen)) => serve_screen(screen, &mut writer, registry).await,
         Some(Request::Input(input)) => serve_input(input, &mut writer, registry).await,
         Some(Request::Tunnel(open)) => Box::pin(tunnel::serve(open, &mut writer, reader, sessions)).await,
+        // Uploads a directory of this host for a session that starts on another host.
         Some(Request::Lend(stream)) => Box::pin(tunnel::lend(stream, &mut writer, sessions)).await,
         Some(Request::ProjectFile(stream)) => project_file::serve(stream, &mut writer, sessions).await,
         Some(Request::Question(stream)) => match sessions.inbox.full_text(&stream.id) {
-            Some(whole) => writer.write(Reply::Question(whole)).await,
+            Some(full_text) => writer.write(Reply::Question(full_text)).await,
             None => Err(StreamFailure::refused("session", "its host does not have the question at present")),
         },
         None => Err(StreamFailure::refused("internal", "this agent does not know that kind of stream")),
@@ -114,6 +116,7 @@ async fn serve_logs(
     if !dir.is_dir() {
         return Err(StreamFailure::not_found(&key));
     }
+    // A runner that ended without ever starting has no output.
     if read_unstarted_exit(registry.dir(), &key).is_some() {
         return Ok(());
     }
@@ -177,6 +180,7 @@ async fn serve_input(
 ) -> Result<(), StreamFailure> {
     let client = client_of(&input.runner, input.epoch.as_ref(), registry)?;
     let v1::InputStream { data, steal, viewer, request_id, .. } = input;
+    // `taken` is how many bytes the runner has received under this request id, if they are counted.
     let taken = if request_id.is_empty() {
         client.input(data.into(), steal, &viewer).await.map(|()| None)?
     } else {
@@ -185,15 +189,18 @@ async fn serve_input(
     writer.write(Reply::Input(v1::SendInputResponse { taken })).await
 }
 
+/// Parses the key of one start of a runner. The epoch identifies the start.
 fn key_of(runner: &str, epoch: Option<&v1::Epoch>) -> Result<RunnerKey, StreamFailure> {
     RunnerKey::from_wire(runner, epoch)
         .map_err(|error| StreamFailure::refused("not_found", &error.to_string()))
 }
 
+/// Returns the connection to the runner's shim.
 fn client_of(runner: &str, epoch: Option<&v1::Epoch>, registry: &Registry) -> Result<Client, StreamFailure> {
     let key = key_of(runner, epoch)?;
     match registry.client(&key) {
         Some(client) => Ok(client),
+        // This file marks a runner whose end the cluster has acknowledged.
         None if registry.dir().acknowledged(&key).exists() => {
             Err(StreamFailure::refused("ended", &format!("{key} has ended; `logs` still shows its output")))
         }

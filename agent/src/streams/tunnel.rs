@@ -35,6 +35,10 @@ const CHUNK_BYTES: usize = 64 * 1024;
 /// How long to wait for more output after a command has exited. Its background processes may hold the output open forever.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
+/// The values of the `stderr` flag of an output message.
+const STDOUT: bool = false;
+const STDERR: bool = true;
+
 type Served = Result<(), StreamFailure>;
 
 impl From<sessions::Error> for StreamFailure {
@@ -53,9 +57,10 @@ fn output(data: Bytes, stderr: bool) -> Reply {
 
 /// Uploads a directory of this host as a checkpoint, for a session that starts on another host. The reply describes the checkpoint.
 pub(super) async fn lend(request: v1::LendStream, writer: &mut Writer, sessions: &Sessions) -> Served {
-    writer.write(output(sessions.store_for_other_host(request).await?.into(), false)).await
+    writer.write(output(sessions.store_for_other_host(request).await?.into(), STDOUT)).await
 }
 
+/// Carries out the tunnel's purpose, and ends with an exit status. A tunnel uses the same messages as attaching to a terminal.
 pub(super) async fn serve(
     mut tunnel: v1::TunnelStream,
     writer: &mut Writer,
@@ -64,18 +69,20 @@ pub(super) async fn serve(
 ) -> Served {
     let open = tunnel.open.take().unwrap_or_default();
     writer.write(reply(Message::Ready(v1::AttachReady::default()))).await?;
-    let (session_run, visit_guard) = sessions.newest_run(&open.session_id).await?;
+    // A run is one start of the session. If no program runs in it now, the guard locks the session's directory.
+    let (session_run, dir_guard) = sessions.newest_run(&open.session_id).await?;
     let mut exit = v1::Exit { code: Some(0), ..v1::Exit::default() };
-    let may_change = matches!(open.purpose, Some(Purpose::Exec(_)));
+    let runs_command = matches!(open.purpose, Some(Purpose::Exec(_)));
     match open.purpose {
         Some(Purpose::Checkpoint(_)) => session_run.store_now().await?,
         Some(Purpose::Rewind(turn)) => session_run.rewind(turn).await?,
         Some(Purpose::Port(port)) => {
-            drop(visit_guard);
+            drop(dir_guard);
             connect(port, writer, reader).await?;
         }
         Some(Purpose::Exec(exec)) => {
-            drop(visit_guard);
+            drop(dir_guard);
+            // This only prepares the command. Its API keys work for as long as `_route` is kept open.
             let Exec { command, uid, route: _route } = session_run.exec(exec.command, tunnel).await?;
             exit = run((command, uid), exec.size, writer, reader).await?;
         }
@@ -84,14 +91,15 @@ pub(super) async fn serve(
         }
     }
     writer.write(reply(Message::Exit(v1::AttachExit { exit: Some(exit) }))).await?;
-    if may_change && let Ok((session_run, _visit_guard)) = sessions.newest_run(&open.session_id).await {
-        // The command may have changed files, so they are saved. If that fails, the next checkpoint reports it, and the files are not
-        // removed meanwhile.
+    if runs_command && let Ok((session_run, _dir_guard)) = sessions.newest_run(&open.session_id).await {
+        // The command may have changed files, so take a checkpoint. If that fails, the next checkpoint reports the failure, and the
+        // files stay on this host meanwhile.
         session_run.store_now().await.ok();
     }
     Ok(())
 }
 
+/// Connects the tunnel to a TCP port on this host's loopback interface, until either side closes.
 async fn connect(port: u32, writer: &mut Writer, reader: FrameReader<RecvStream>) -> Served {
     let number = u16::try_from(port).unwrap_or(0);
     let loopback =
@@ -100,10 +108,11 @@ async fn connect(port: u32, writer: &mut Writer, reader: FrameReader<RecvStream>
         |_| StreamFailure::refused("session", &format!("nothing listens on port {port} of its host"));
     let stream = TcpStream::connect::<&[std::net::SocketAddr]>(&loopback).await.map_err(refused)?;
     stream.set_nodelay(true).ok();
-    let ((from, to), writer, never) = (stream.into_split(), Mutex::new(writer), CancellationToken::new());
+    let (from_port, to_port) = stream.into_split();
+    let (writer, never_cancelled) = (Mutex::new(writer), CancellationToken::new());
     tokio::select! {
-        forwarded = forward_output(Some(from), false, &writer, &never) => forwarded,
-        () = forward_input(reader, to, None) => Err(StreamFailure::Closed),
+        forwarded = forward_output(Some(from_port), STDOUT, &writer, &never_cancelled) => forwarded,
+        () = forward_input(reader, to_port, None) => Err(StreamFailure::Closed),
     }
 }
 
@@ -111,10 +120,13 @@ async fn connect(port: u32, writer: &mut Writer, reader: FrameReader<RecvStream>
 struct CommandIo {
     input: pipe::Sender,
     output: pipe::Receiver,
+    /// The command's stderr; `None` with a terminal, which merges it into `output`.
     errors: Option<pipe::Receiver>,
+    /// The terminal's master side, kept for resizing.
     terminal: Option<OwnedFd>,
 }
 
+/// Starts the command on a new terminal of the given `size`, or on pipes without one. `uid` is the session's own Unix account, if any.
 fn spawn(
     (mut command, uid): (Command, Option<u32>),
     size: Option<v1::WindowSize>,
@@ -146,6 +158,7 @@ fn spawn(
     Ok((command.spawn()?, ends))
 }
 
+/// Runs the command and forwards its input and output, until it has exited or the user has disconnected.
 async fn run(
     command: (Command, Option<u32>),
     size: Option<v1::WindowSize>,
@@ -165,8 +178,8 @@ async fn run(
     let running = async {
         tokio::try_join!(
             waiting,
-            forward_output(Some(ends.output), false, &writer, &ended),
-            forward_output(ends.errors, true, &writer, &ended)
+            forward_output(Some(ends.output), STDOUT, &writer, &ended),
+            forward_output(ends.errors, STDERR, &writer, &ended)
         )
     };
     let ran = tokio::select! {
@@ -182,6 +195,7 @@ async fn run(
     Ok(v1::Exit { code: status.code(), signal: status.signal(), ..v1::Exit::default() })
 }
 
+/// Sends what `from` yields to the user. Once `ended` is cancelled, a silence of [`DRAIN_TIMEOUT`] also counts as the end.
 async fn forward_output(
     from: Option<impl AsyncRead + Unpin>,
     stderr: bool,

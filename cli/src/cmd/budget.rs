@@ -81,14 +81,17 @@ struct BudgetSelection {
 
 pub(crate) async fn run(app: &App, args: BudgetArgs) -> Result<ExitCode> {
     let scope = args.scope.unwrap_or_default();
-    let answer = match args.action.unwrap_or(Action::Status) {
+    let action = args.action.unwrap_or(Action::Status);
+    let (remove, explain) = (matches!(action, Action::Remove(_)), matches!(action, Action::Explain { .. }));
+    let answer = match action {
         Action::Set(args) => set(app, scope, args).await?,
-        Action::Reset(selection) => reset(app, scope, selection, false).await?,
-        Action::Remove(selection) => reset(app, scope, selection, true).await?,
-        Action::Status => list(app, scope, false).await?,
+        Action::Reset(selection) | Action::Remove(selection) => {
+            reset_or_remove(app, scope, selection, remove).await?
+        }
+        Action::Status => list(app, scope, explain).await?,
         Action::Explain { session } => {
             let scope = session.map_or(scope, |session| format!("session:{session}"));
-            view::spending::explanation(app.output(), &list(app, scope, true).await?)?;
+            view::spending::explanation(app.output(), &list(app, scope, explain).await?)?;
             return OK;
         }
     };
@@ -96,6 +99,7 @@ pub(crate) async fn run(app: &App, args: BudgetArgs) -> Result<ExitCode> {
     OK
 }
 
+/// Lists the scope's budgets. With `explain`, the response also has the details that `budget explain` shows.
 async fn list(app: &App, scope: String, explain: bool) -> Result<ListBudgetsResponse> {
     let call = async |channel| {
         client::budgets(channel).list_budgets(ListBudgetsRequest { scope: scope.clone(), explain }).await
@@ -103,8 +107,9 @@ async fn list(app: &App, scope: String, explain: bool) -> Result<ListBudgetsResp
     app.client()?.read("list the budgets", call).await
 }
 
+/// Sets a budget. `mutate` supplies the request id, by which the cluster recognises a retry.
 async fn set(app: &App, scope: String, args: SetArgs) -> Result<ListBudgetsResponse> {
-    let amount = amount(&args.amount, args.usd).ok_or_else(|| {
+    let amount = parse_amount(&args.amount, args.usd).ok_or_else(|| {
         Failure::usage(format!("{:?} is not a valid amount for a budget", args.amount))
             .cause(
                 "it is below zero, too large, or not a whole number of tokens or of millionths of a dollar",
@@ -136,12 +141,13 @@ async fn set(app: &App, scope: String, args: SetArgs) -> Result<ListBudgetsRespo
     Ok(answer)
 }
 
-async fn reset(
+async fn reset_or_remove(
     app: &App,
     scope: String,
     selection: BudgetSelection,
     remove: bool,
 ) -> Result<ListBudgetsResponse> {
+    // An empty unit or period selects budgets of every unit or period.
     let unit = if selection.usd || selection.tokens { unit(selection.usd) } else { String::new() };
     let request = ResetBudgetRequest {
         request_id: String::new(),
@@ -156,13 +162,15 @@ async fn reset(
     app.client()?.mutate("change the budget", None, call).await
 }
 
+/// The name of the unit in the API.
 fn unit(usd: bool) -> String {
     if usd { "micro_usd" } else { "tokens" }.into()
 }
 
 /// Parses an amount into whole tokens or, with `usd`, into millionths of a dollar.
-fn amount(text: &str, usd: bool) -> Option<u64> {
-    stratavore_settings::amount::scaled(text, if usd { 6 } else { 0 })
+fn parse_amount(text: &str, usd: bool) -> Option<u64> {
+    let decimals = if usd { 6 } else { 0 };
+    stratavore_settings::amount::scaled(text, decimals)
 }
 
 #[cfg(test)]
@@ -171,13 +179,13 @@ mod tests {
 
     #[test]
     fn amounts_are_exact_or_refused() {
-        assert_eq!(["0", "17", "2.5M"].map(|text| amount(text, false)), [0, 17, 2_500_000].map(Some));
+        assert_eq!(["0", "17", "2.5M"].map(|text| parse_amount(text, false)), [0, 17, 2_500_000].map(Some));
         assert_eq!(
-            ["0.000001", "19.99", "1k"].map(|text| amount(text, true)),
+            ["0.000001", "19.99", "1k"].map(|text| parse_amount(text, true)),
             [1, 19_990_000, 1_000_000_000].map(Some)
         );
         for text in ["", "k", "-1", "1.5", "100.000", "1,000", "1e3", "18446744073709551616"] {
-            assert_eq!(amount(text, false), None, "{text}");
+            assert_eq!(parse_amount(text, false), None, "{text}");
         }
     }
 }

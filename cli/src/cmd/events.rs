@@ -1,6 +1,8 @@
 //! The `events` command, which prints the cluster's events and follows new ones. When the stream is lost, it resumes after the
-//! last event that it printed. An event id is `INCARNATION.INDEX.ORDINAL`: a number that each restore from a backup raises, the
-//! Raft log index, and the position within that log entry.
+//! last event that it printed.
+//!
+//! An event id is `INCARNATION.INDEX.ORDINAL`. The incarnation is a number that each restore from a backup raises. The index is
+//! that of the Raft log entry, and the ordinal is the event's position within that entry.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -45,19 +47,22 @@ pub(crate) struct EventsArgs {
 /// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn run(app: &App, args: EventsArgs) -> Result<ExitCode> {
     let mut after = start_position(app, &args).await?;
+    // An empty name lists all projects. The answering node's own state is good enough for a warning.
+    let (any_name, stale) = ("", true);
     // An unknown project is only a warning, because a user may subscribe before creating the project.
     if let Some(name) = &args.project
-        && crate::read::projects(app, "", true).await?.iter().all(|project| project.name != *name)
+        && crate::read::projects(app, any_name, stale).await?.iter().all(|project| project.name != *name)
     {
         view::print_message(&format!(
             "there is no project {name:?} at present; stratavore projects lists them"
         ));
     }
-    let mut opened = false;
+    // A lost stream is retried for longer than the first one.
+    let mut is_reopening = false;
     loop {
         let mut stream = app
             .client()?
-            .open("subscribe to events", opened, async |channel| {
+            .open("subscribe to events", is_reopening, async |channel| {
                 let request = SubscribeEventsRequest {
                     after,
                     follow: !args.no_follow,
@@ -67,7 +72,7 @@ pub(crate) async fn run(app: &App, args: EventsArgs) -> Result<ExitCode> {
                 client::events(channel).subscribe_events(request).await
             })
             .await?;
-        opened = true;
+        is_reopening = true;
         let status = loop {
             match stream.message().await {
                 Ok(Some(answer)) => after = print(app, answer)?.or(after),
@@ -89,17 +94,18 @@ pub(crate) async fn run(app: &App, args: EventsArgs) -> Result<ExitCode> {
 /// Returns the event after which the output starts. "From now" is resolved to a fixed position, so that no event is missed if the
 /// stream is lost before its first event.
 async fn start_position(app: &App, args: &EventsArgs) -> Result<Option<EventId>> {
+    let stale = false;
     match args.since {
         Some(EventPosition::Event { incarnation, index, ordinal }) => {
             Ok(Some(EventId { incarnation, index, ordinal }))
         }
         Some(EventPosition::Index(index)) => {
-            let incarnation = status::get(app, false).await?.incarnation;
+            let incarnation = status::get(app, stale).await?.incarnation;
             Ok(Some(EventId { incarnation, index, ordinal: u32::MAX }))
         }
         None if args.no_follow => Ok(None),
         None => {
-            let status = status::get(app, false).await?;
+            let status = status::get(app, stale).await?;
             let index = status.info.unwrap_or_default().applied_index;
             Ok(Some(EventId { incarnation: status.incarnation, index, ordinal: u32::MAX }))
         }

@@ -2,8 +2,10 @@
 //! paging code.
 //!
 //! The cluster keeps events in its own log, and copies them to Postgres and RabbitMQ if those are configured. Events that have
-//! not arrived there yet are the backlog. An event id is `INCARNATION.INDEX.ORDINAL`: a number that each restore from a backup
-//! raises, the Raft log index, and the position within that log entry.
+//! not arrived there yet are the backlog.
+//!
+//! An event id is `INCARNATION.INDEX.ORDINAL`. The incarnation is a number that each restore from a backup raises. The index is
+//! that of the Raft log entry, and the ordinal is the event's position within that entry.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -22,8 +24,8 @@ use crate::complete;
 use crate::errors::Result;
 use crate::view;
 
-/// The timeout for slow requests: taking over a database, and replaying one page, in which the broker confirms each message
-/// separately.
+/// The timeout for the slow requests: `rebuild`, which may have to take over a database, and one page of `replay`, for which
+/// RabbitMQ confirms each message separately.
 const SLOW_REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Clone, Args)]
@@ -93,8 +95,11 @@ impl Paging {
 #[derive(Default)]
 pub(super) struct Page<T> {
     pub(super) entries: Vec<T>,
+    /// If there are later entries, the event after which they begin.
     pub(super) next: Option<EventId>,
+    /// If paging backwards and there are earlier entries, the event before which they end.
     pub(super) previous: Option<EventId>,
+    /// The node's remark for the user, or empty.
     pub(super) note: String,
 }
 
@@ -106,8 +111,9 @@ impl<T: Default> Page<T> {
         loop {
             let mut page = fetch(&all, missing).await?;
             missing = missing.saturating_sub(u32::try_from(page.entries.len()).unwrap_or(u32::MAX));
-            let at = if all.previous.is_some() { page.entries.len() } else { 0 };
-            page.entries.splice(at..at, all.entries);
+            // Backwards, the entries fetched so far are newer than this page and follow it. Forwards, they precede it.
+            let insert_at = if all.previous.is_some() { page.entries.len() } else { 0 };
+            page.entries.splice(insert_at..insert_at, all.entries);
             all = page;
             if missing == 0 || all.next.or(all.previous).is_none() {
                 return Ok(all);
@@ -167,10 +173,11 @@ pub(crate) async fn run(app: &App, args: HistoryArgs) -> Result<ExitCode> {
     }
     let HistoryArgs { filter, paging, .. } = args;
     let last = paging.is_backwards(app, filter.since.is_some() || filter.after.is_some());
-    let first = ListHistoryRequest { last, before: paging.before(app).await?, ..request(app, filter).await? };
+    let initial =
+        ListHistoryRequest { last, before: paging.before(app).await?, ..request(app, filter).await? };
     let page = Page::fill(paging.limit, async |so_far, page_size| {
-        let (after, before) = (so_far.next.or(first.after), so_far.previous.or(first.before));
-        let request = ListHistoryRequest { after, before, page_size, ..first.clone() };
+        let (after, before) = (so_far.next.or(initial.after), so_far.previous.or(initial.before));
+        let request = ListHistoryRequest { after, before, page_size, ..initial.clone() };
         let call = async |channel| client::history(channel).list_history(request.clone()).await;
         let answer = app.client()?.read("read the history", call).await?;
         Ok(Page { entries: answer.events, next: answer.next, previous: answer.previous, note: answer.note })
@@ -197,18 +204,19 @@ async fn request(app: &App, filter: HistoryFilter) -> Result<ListHistoryRequest>
 
 async fn replay(app: &App, queue: &str, filter: HistoryFilter) -> Result<ExitCode> {
     // Replay only the events that exist now. Otherwise the replay would never end on a busy cluster.
-    let status = status::get(app, false).await?;
+    let stale = false;
+    let status = status::get(app, stale).await?;
     let index = status.info.unwrap_or_default().applied_index;
     let before = Some(EventId { incarnation: status.incarnation, index, ordinal: u32::MAX });
-    let mut events = ListHistoryRequest { before, ..request(app, filter).await? };
+    let mut selection = ListHistoryRequest { before, ..request(app, filter).await? };
     let mut sent = 0;
     loop {
-        let request = ReplayHistoryRequest { events: Some(events.clone()), queue: queue.to_owned() };
+        let request = ReplayHistoryRequest { events: Some(selection.clone()), queue: queue.to_owned() };
         let call = async |channel| client::history(channel).replay_history(request.clone()).await;
         let answer = app.client()?.read_within(SLOW_REQUEST_TIMEOUT, "replay messages", call).await?;
         sent += u64::from(answer.sent);
-        events.after = answer.next;
-        if events.after.is_none() {
+        selection.after = answer.next;
+        if selection.after.is_none() {
             view::print_message(&format!("messages sent to queue {queue}: {sent}"));
             return OK;
         }
@@ -226,7 +234,8 @@ pub(super) async fn position(app: &App, at: Option<EventPosition>) -> Result<Opt
             Some(EventId { incarnation, index, ordinal })
         }
         Some(EventPosition::Index(index)) => {
-            let incarnation = status::get(app, false).await?.incarnation;
+            let stale = false;
+            let incarnation = status::get(app, stale).await?.incarnation;
             Some(EventId { incarnation, index, ordinal: u32::MAX })
         }
     })
@@ -254,6 +263,7 @@ async fn drop_backlog(app: &App, yes: bool) -> Result<ExitCode> {
         .await?;
     let backlog_percent = answer.backlog_percent;
     view::print_message(&match answer.upto {
+        // `wanted` says whether events are exported at all.
         _ if !answer.wanted => {
             "no event waits for a database or a broker: the log forgets the oldest by itself".to_owned()
         }

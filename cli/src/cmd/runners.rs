@@ -1,5 +1,5 @@
-//! The `runners` command (alias `ps`). It lists runners, adopts a runner that a restored cluster does not know, or declares a
-//! lost runner (one whose host is silent) dead.
+//! The `runners` command (alias `ps`), which lists runners. Its subcommand `adopt` takes in a runner that the cluster has forgotten
+//! through a restore from a backup. `declare-dead` gives up on a *lost* runner, one whose host does not answer.
 
 use std::process::ExitCode;
 
@@ -94,6 +94,7 @@ pub(crate) async fn run(app: &App, args: RunnersArgs) -> Result<ExitCode> {
             adopt(app, request, request_id).await
         }
         Some(RunnersCommand::DeclareDead { runner, yes, request_id }) => {
+            // The request carries the Raft log position of this read, so that it cannot affect a later start of the runner.
             let seen = observed_position(describe::get(app, &runner).await?.info);
             confirm_or_abort(
                 app,
@@ -113,7 +114,8 @@ async fn adopt(app: &App, request: AdoptRunnerRequest, request_id: Option<Uuid>)
             client::runners(channel).adopt_runner(request).await
         })
         .await?;
-    view::runner::print(app.output(), &answer.runner.into_iter().collect::<Vec<_>>(), false)?;
+    let verbose = false;
+    view::runner::print(app.output(), &answer.runner.into_iter().collect::<Vec<_>>(), verbose)?;
     OK
 }
 
@@ -130,7 +132,8 @@ async fn declare_dead(
             client::runners(channel).declare_runner_dead(request).await
         })
         .await?;
-    view::runner::print(app.output(), &answer.runner.into_iter().collect::<Vec<_>>(), false)?;
+    let verbose = false;
+    view::runner::print(app.output(), &answer.runner.into_iter().collect::<Vec<_>>(), verbose)?;
     OK
 }
 
@@ -158,7 +161,8 @@ async fn show(app: &App, args: RunnersListArgs) -> Result<ExitCode> {
 /// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn live_of(app: &App, project: &str) -> Result<Vec<Runner>> {
     let filter = RunnerFilter { project: project.to_owned(), ..Default::default() };
-    let mut runners = list(app, filter, false).await?;
+    let stale = false;
+    let mut runners = list(app, filter, stale).await?;
     runners.retain(|runner| !view::runner::is_ended(runner));
     runners.sort_by_key(|runner| {
         (

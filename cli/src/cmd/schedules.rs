@@ -1,5 +1,5 @@
-//! The `schedules` command, which lists and removes scheduled launches, and the options of `launch` (`--at`, `--cron`) that
-//! create one.
+//! The `schedules` command, which lists and removes scheduled launches. This file also has the options `--at` and `--cron` of `launch`,
+//! which create a schedule.
 
 use std::process::ExitCode;
 
@@ -81,10 +81,11 @@ pub(crate) async fn run(app: &App, args: SchedulesArgs) -> Result<ExitCode> {
     OK
 }
 
+/// Creates a schedule for `launch`, and prints it. `idempotency_key` is the request id that the user gave, if any.
 pub(super) async fn create(
     app: &App,
     when: &WhenArgs,
-    id: Option<Uuid>,
+    idempotency_key: Option<Uuid>,
     launch: LaunchRunnersRequest,
 ) -> Result<ExitCode> {
     let unknown_zone = |why: &str| {
@@ -100,7 +101,8 @@ pub(super) async fn create(
         }
         None => TimeZone::try_system().unwrap_or(TimeZone::UTC),
     };
-    let name = when
+    // The cluster evaluates a cron pattern itself, so it needs the zone's name. `--at` is resolved here.
+    let zone_name = when
         .cron
         .as_ref()
         .map(|_| zone.iana_name().ok_or_else(|| unknown_zone("this machine's zone has no name")))
@@ -115,12 +117,12 @@ pub(super) async fn create(
             launch: Some(LaunchRunnersRequest { request_id, ..launch.clone() }),
             at_unix_ms: at.map_or(0, |at| at.as_millisecond().unsigned_abs()),
             cron: when.cron.clone().unwrap_or_default(),
-            time_zone: name.unwrap_or_default().into(),
+            time_zone: zone_name.unwrap_or_default().into(),
         };
         client::schedules(channel).create_schedule(request).await
     };
-    let answer =
-        Box::pin(app.client()?.mutate(&format!("schedule a launch in {}", launch.project), id, call)).await?;
+    let operation = format!("schedule a launch in {}", launch.project);
+    let answer = Box::pin(app.client()?.mutate(&operation, idempotency_key, call)).await?;
     super::tuning::print_notes(&answer.notes);
     view::schedule::print(app.output(), answer.schedule.as_slice())?;
     OK
@@ -131,7 +133,7 @@ fn parse_launch_time(text: &str, now: &ZonedDateTime) -> Result<Timestamp> {
     let local =
         |time: DateTime| time.to_zoned_datetime(now.time_zone().clone()).ok().map(|time| time.timestamp());
     let next_time_of_day = || {
-        // A time of day needs a colon, because a bare number could be an hour or a duration.
+        // A time of day needs a colon, because a bare number could be an hour or a duration. `3:00` is padded to `03:00`.
         let time: Time = format!("{text:0>5}").parse().ok().filter(|_| text.contains(':'))?;
         local(now.date().to_datetime(time))
             .filter(|at| *at > now.timestamp())
@@ -144,6 +146,7 @@ fn parse_launch_time(text: &str, now: &ZonedDateTime) -> Result<Timestamp> {
             .cause(why)
             .next("write it like 03:00, '2027-01-31 03:00' or 2h")
     };
+    // Try an RFC 3339 time, then a local date and time, then a time of day, then a duration.
     match text.parse().ok().or_else(|| local(text.parse().ok()?)).or_else(next_time_of_day).or_else(from_now)
     {
         Some(at) if at >= now.timestamp() => Ok(at),

@@ -1,6 +1,8 @@
-//! The steps of `up`: create whatever is missing of the local cluster, start the supervisor, and wait until the cluster is ready.
-//! The members are the cluster's nodes and agents, the supervisor is the process that starts and restarts them, and the
-//! [`Record`] is the file that lists them.
+//! The steps of `stratavore up`, which runs a whole cluster on this machine: create whatever is missing, start the supervisor, and wait
+//! until the cluster is ready.
+//!
+//! The *members* are the cluster's nodes and agents. The *supervisor* is the process that starts and restarts them. The [`Record`] is
+//! the file that lists them, and the [`Layout`] gives the paths of all files.
 
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -75,6 +77,7 @@ pub(crate) async fn prepare(
 ) -> Result<Record> {
     let record = match Record::load(layout)? {
         Some(record) => {
+            // Called only to refuse a request for another size.
             counts(args, Some(&record))?;
             record
         }
@@ -128,7 +131,8 @@ fn write_context(globals: &Globals, layout: &Layout, record: &Record) -> Result<
         endpoints.map(|ports| std::net::SocketAddr::from((record.listen, ports.grpc)).to_string());
     let context = Context { endpoints: endpoints.collect(), ..admin };
     let file = contexts_file(globals)?;
-    Contexts::edit(&file, |contexts| contexts.put(LOCAL, context, true)).map_err(|error| {
+    let make_current = true;
+    Contexts::edit(&file, |contexts| contexts.put(LOCAL, context, make_current)).map_err(|error| {
         Failure::new(Exit::Generic, "cannot write the context of the local cluster")
             .cause(chain(&error))
             .next("check the permissions of the contexts file")
@@ -149,23 +153,23 @@ pub(crate) async fn ensure_supervisor(layout: &Layout, record: &Record) -> Resul
         return wake(supervisor);
     }
     let failed = |why: String| Failure::new(Exit::Generic, "cannot start the supervisor").cause(why);
-    let own = std::env::current_exe().map_err(|error| failed(error.to_string()))?;
+    let own_program = std::env::current_exe().map_err(|error| failed(error.to_string()))?;
     let log = open_log(&layout.log("supervisor")).map_err(|error| failed(error.to_string()))?;
-    let log_too = log.try_clone().map_err(|error| failed(error.to_string()))?;
-    let mut child = Command::new(own)
+    let log_for_stderr = log.try_clone().map_err(|error| failed(error.to_string()))?;
+    let mut child = Command::new(own_program)
         .arg("supervise")
         .arg("--state")
         .arg(layout.root())
         .stdin(Stdio::null())
         .stdout(log)
-        .stderr(log_too)
+        .stderr(log_for_stderr)
         .current_dir(layout.root())
         .spawn()
         .map_err(|error| failed(error.to_string()))?;
     let begin = Instant::now();
     loop {
-        let known = Record::load(layout)?.and_then(|record| record.live_supervisor());
-        if known.is_some_and(|supervisor| Some(supervisor.pid) == child.id()) {
+        let recorded = Record::load(layout)?.and_then(|record| record.live_supervisor());
+        if recorded.is_some_and(|supervisor| Some(supervisor.pid) == child.id()) {
             return Ok(());
         }
         let ended = child.try_wait().map_err(|error| failed(error.to_string()))?;
@@ -185,21 +189,25 @@ pub(crate) async fn until_ready(app: &App, layout: &Layout, programs: &Programs)
     let members = u32::try_from(record.members().count()).unwrap_or(u32::MAX);
     let timeout = app.globals.timeout.unwrap_or(READY_TIMEOUT + READY_TIMEOUT_PER_MEMBER * members);
     let wait = Wait { begin: Instant::now(), timeout, layout, restart_counts: RestartCounts::count(layout)? };
+    // The polls accept a node's own state, without asking the leader.
+    let stale = true;
     wait.until("a node answers with quorum", async || {
-        let status = read::status(app.client()?, true, POLL_TIMEOUT).await;
+        let status = read::status(app.client()?, stale, POLL_TIMEOUT).await;
         Ok(status.is_ok_and(|status| status.quorum))
     })
     .await?;
+    // If the cluster was stopped without being told, kill its old runners now, so that none of them starts again.
     stop::report_earlier_stop(app, layout, &record).await?;
     join::join_members(app, layout, programs, &record).await?;
 
     wait.until("all nodes are voters", async || {
-        let status = read::status(app.client()?, true, POLL_TIMEOUT).await;
+        let status = read::status(app.client()?, stale, POLL_TIMEOUT).await;
         Ok(status.is_ok_and(|status| all_nodes_ready(&status.nodes, not_removed(&record.nodes).count())))
     })
     .await?;
     wait.until("the agents are ready", async || {
-        let hosts = read::hosts(app, false, true).await.map(|answer| answer.hosts);
+        let include_removed = false;
+        let hosts = read::hosts(app, include_removed, stale).await.map(|answer| answer.hosts);
         Ok(hosts.is_ok_and(|hosts| {
             hosts.iter().filter(|host| is_connected(host)).count() >= not_removed(&record.agents).count()
         }))
@@ -208,10 +216,10 @@ pub(crate) async fn until_ready(app: &App, layout: &Layout, programs: &Programs)
 }
 
 /// Whether `wanted` nodes have joined and all expected voters are reachable. Nodes become voters in pairs, so with an even number
-/// one has no vote (rule P21 in docs/protocol.md).
-fn all_nodes_ready(shown: &[Node], wanted: usize) -> bool {
-    let voters = shown.iter().filter(|node| node.voter && node.reachable).count();
-    shown.len() >= wanted
+/// of nodes one of them has no vote (rule P21 in docs/protocol.md).
+fn all_nodes_ready(nodes: &[Node], wanted: usize) -> bool {
+    let voters = nodes.iter().filter(|node| node.voter && node.reachable).count();
+    nodes.len() >= wanted
         && voters >= if wanted.is_multiple_of(2) { wanted.saturating_sub(1) } else { wanted }
 }
 

@@ -1,5 +1,5 @@
 //! A stream through a node to the host of a session. Commands use it to run a program in the session's directory, to connect to a port,
-//! or to have the host store or rewind the session's files. A broken stream is not reopened, because the operation may already have
+//! or to have the host save or rewind the session's files. A broken stream is not reopened, because the operation may already have
 //! happened.
 
 use stratavore_proto::v1::attach_request::Message as InputMessage;
@@ -34,6 +34,7 @@ pub(crate) struct TunnelReceiver {
     pub(crate) exit: v1::Exit,
 }
 
+/// Opens a stream to the session's host, and asks for the operation that `purpose` describes.
 pub(crate) async fn open(
     app: &App,
     session: &Session,
@@ -50,12 +51,14 @@ pub(crate) async fn open(
         tunnel_request::Message::Open(TunnelOpen { session_id: session.id.clone(), purpose: Some(purpose) });
     let call = async |channel| {
         let (sender, requests) = mpsc::channel(QUEUE_CAPACITY);
+        // The queue is new and empty, so this cannot fail.
         sender.try_send(TunnelRequest { message: Some(open.clone()) }).ok();
         Ok(client::sessions(channel)
             .tunnel(ReceiverStream::new(requests))
             .await?
             .map(|stream| (sender, Box::new(stream))))
     };
+    // `read` makes the call, and retries it on other nodes if necessary.
     let (sender, stream) = Box::pin(app.client()?.read(&doing, call)).await?;
     Ok((TunnelSender(sender), TunnelReceiver { stream, doing, exit: v1::Exit::default() }))
 }
@@ -74,11 +77,11 @@ impl TunnelSender {
         self.0.send(TunnelRequest { message }).await.ok();
     }
 
-    /// Sends everything that `from` yields, followed by the end of input. It calls `sent` with the size of each chunk.
+    /// Sends everything that `from` yields, followed by the end of input. It calls `on_chunk` with the size of each chunk.
     pub(crate) async fn send_all(
         &self,
         mut from: impl AsyncRead + Unpin,
-        mut sent: impl FnMut(usize),
+        mut on_chunk: impl FnMut(usize),
     ) -> std::io::Result<()> {
         loop {
             let mut chunk = Vec::with_capacity(CHUNK_BYTES);
@@ -86,7 +89,7 @@ impl TunnelSender {
                 self.send(InputMessage::CloseInput(true)).await;
                 return Ok(());
             }
-            sent(chunk.len());
+            on_chunk(chunk.len());
             self.send(InputMessage::Input(chunk.into())).await;
         }
     }

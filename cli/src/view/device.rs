@@ -1,4 +1,5 @@
-//! Prints devices as a table or as JSON. A device is a browser that a user has invited or admitted to the cluster's web page.
+//! Prints devices as a table or as JSON. A device is a browser with which a user logs in to the cluster's web page. It is
+//! *invited* while nobody has opened its login link, and *admitted* afterwards.
 
 use serde::Serialize;
 use stratavore_proto::v1;

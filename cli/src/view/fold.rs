@@ -6,20 +6,21 @@ use crate::filter;
 /// The smallest line width that is used, because narrower lines would be unreadable.
 const LINE_WIDTH_MIN: usize = 10;
 
-/// Splits `text` into lines at spaces, and within a word only if no line could hold it. The first line is at most `first`
-/// terminal columns wide, and the others `rest`.
-pub(crate) fn fold(text: &str, first: usize, rest: usize) -> Vec<String> {
-    let rest = rest.max(LINE_WIDTH_MIN);
-    let (mut lines, mut line, mut line_width) = (Vec::new(), String::new(), first);
+/// Splits `text` into lines at spaces, and within a word only if no line could hold it. The first line is at most
+/// `first_width` terminal columns wide, and the others at most `rest_width`.
+pub(crate) fn fold(text: &str, first_width: usize, rest_width: usize) -> Vec<String> {
+    let rest_width = rest_width.max(LINE_WIDTH_MIN);
+    let (mut lines, mut line, mut width_max) = (Vec::new(), String::new(), first_width);
     for word in filter::one_line(text).split_inclusive(' ') {
-        let pieces = match width(word.trim_end()) > rest {
+        let pieces = match width(word.trim_end()) > rest_width {
+            // One piece per character.
             true => word.split_inclusive(|_| true).collect(),
             false => vec![word],
         };
         for piece in pieces {
-            if width(&line) + width(piece.trim_end()) > line_width {
+            if width(&line) + width(piece.trim_end()) > width_max {
                 lines.push(std::mem::take(&mut line).trim_end().to_owned());
-                line_width = rest;
+                width_max = rest_width;
             }
             line.push_str(piece);
         }

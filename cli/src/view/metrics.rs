@@ -23,16 +23,18 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
+    /// `today` holds the lines of today's report of model usage and cost.
     pub(crate) fn of(status: &GetStatusResponse, today: &[BillLine]) -> Self {
-        let ready = || status.hosts.iter().filter(|host| host.state() == HostState::Ready);
+        let ready_hosts = || status.hosts.iter().filter(|host| host.state() == HostState::Ready);
         let applied = || status.nodes.iter().filter(|node| node.reachable).map(|node| node.last_applied);
         let mut metrics = Self {
-            slots: ready().map(|host| u64::from(host.slots)).sum(),
-            slots_used: ready().map(|host| u64::from(host.slots_used)).sum(),
+            slots: ready_hosts().map(|host| u64::from(host.slots)).sum(),
+            slots_used: ready_hosts().map(|host| u64::from(host.slots_used)).sum(),
             uptime_ms: status.uptime_ms,
             lag_entries: applied().max().unwrap_or(0) - applied().min().unwrap_or(0),
             ..Self::default()
         };
+        // `figures` returns the numbers of a line. The ones skipped here are parts of the total `tokens`.
         for [requests, .., tokens, _, _, micro_usd] in today.iter().map(figures) {
             metrics.requests_today = metrics.requests_today.saturating_add(requests);
             metrics.tokens_today = metrics.tokens_today.saturating_add(tokens);

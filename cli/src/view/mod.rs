@@ -45,7 +45,8 @@ pub(crate) fn print(text: &str) -> Result<()> {
     Ok(())
 }
 
-/// Prints a one-line message for the user to stderr.
+/// Prints a one-line message for the user to stderr. A command that the message suggests is rewritten with the program path and the
+/// cluster options that the user typed.
 pub(crate) fn print_message(text: &str) {
     // A message that cannot be written is no reason to fail.
     let mut stderr = anstream::stderr().lock();

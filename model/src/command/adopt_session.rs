@@ -1,6 +1,6 @@
-//! The replicated command `AdoptSession` creates the row for a session that exists only in the store, where the nodes keep conversations
-//! and files (rule S3 in docs/protocol.md). Such a session was imported, has been unused for long, or is newer than a restored backup. An
-//! epoch is one start of a runner.
+//! The replicated command `AdoptSession` creates the row for a session that exists only in the store (rule S3 in docs/protocol.md). The
+//! store is where the nodes keep conversations and files, outside the replicated state. A session has no row if it was imported, has been
+//! unused for long, or is newer than a restored backup.
 
 use crate::audit::Arguments;
 use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6};
@@ -10,7 +10,7 @@ use crate::reply::Reply;
 use crate::session::SessionRecord;
 use crate::tx::Tx;
 
-/// Creates or updates the row. It changes nothing if the row already has the same epoch or a later one.
+/// Creates or updates the row. It changes nothing if the row already reflects the same epoch (one start of a runner) or a later one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdoptSession {
     /// The session as a node has read it from the store.
@@ -21,6 +21,7 @@ impl CommandHandler for AdoptSession {
     const NAME: &'static str = "adopt_session";
     const ALLOWED_SENDERS: Senders = Senders::Users;
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
+    /// The command is refused when the backlog of events that wait for export is full.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn audit_arguments(&self, audit: &mut Arguments) {
@@ -29,17 +30,17 @@ impl CommandHandler for AdoptSession {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         check_spec(tx.state(), &self.session.spec)?;
-        let found = SessionRecord { summary: self.session.summary.truncated(), ..self.session.clone() };
-        let epoch = |session: &SessionRecord| session.resume_point.map(|joint| joint.epoch);
-        let session = match tx.state().session(found.id) {
-            None => SessionRecord { active_at: tx.now(), ..found },
+        let stored = SessionRecord { summary: self.session.summary.truncated(), ..self.session.clone() };
+        let epoch = |session: &SessionRecord| session.resume_point.map(|point| point.epoch);
+        let session = match tx.state().session(stored.id) {
+            None => SessionRecord { active_at: tx.now(), ..stored },
             // The row is outdated because it comes from a backup. If a runner currently runs the session, keep that runner (rule S1).
-            Some(row) if !row.deleted && epoch(row) < epoch(&found) => {
-                let runner = row.owner(tx.state()).map(|owner| owner.id).or(found.runner);
+            Some(row) if !row.deleted && epoch(row) < epoch(&stored) => {
+                let runner = row.owner(tx.state()).map(|owner| owner.id).or(stored.runner);
                 SessionRecord {
                     runner,
-                    resume_point: found.resume_point,
-                    summary: found.summary,
+                    resume_point: stored.resume_point,
+                    summary: stored.summary,
                     ..row.clone()
                 }
             }

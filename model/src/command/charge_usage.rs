@@ -30,23 +30,26 @@ impl CommandHandler for ChargeUsage {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         for report in &self.reports {
+            // `settle` changes nothing itself. It returns the rows to write, the events to emit, and which runner to stop or park.
             let effects = settle(tx.state(), tx.now(), self.host, report);
             effects.rows.into_iter().for_each(|row| tx.put(row.into()));
             for (scope, kind, reason) in effects.events {
                 Budget::event(&scope, tx, kind, &reason);
             }
+            // A closed report comes from a program that has ended, so there is nothing left to stop or park.
             if let Some((id, reason)) = effects.stop.filter(|_| !report.closed)
                 && let Some(runner) = tx.state().runner(id).cloned()
             {
                 tx.runner_event(EventKind::BudgetEnforced, &runner, &reason);
                 Kill { selector: Selector::Runners(vec![id.to_string()]), force: false }.apply(tx)?;
-            } else if let Some((id, reason, request)) = effects.park.filter(|_| !report.closed)
+            } else if let Some((id, reason, request_cost)) = effects.park.filter(|_| !report.closed)
                 && let Some(runner) = tx.state().runner(id).filter(|runner| runner.want == Want::Run).cloned()
-                // A task is a session that ends by itself after this turn, so parking it would gain nothing.
+                // A task is a session that ends by itself after the coding agent's current turn, so parking it would gain nothing.
                 && tx.state().session(report.session).is_some_and(|session| !session.summary.task)
             {
                 tx.runner_event(EventKind::BudgetEnforced, &runner, &reason);
-                park(tx, runner, Parked { reason: Reason::Budget, room_for: None, request });
+                // The session resumes once its budgets cover the model request that it waits to send.
+                park(tx, runner, Parked { reason: Reason::Budget, room_for: None, request: request_cost });
             }
         }
         Ok(Success::done(Reply::Done))

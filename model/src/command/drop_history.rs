@@ -1,6 +1,6 @@
-//! The replicated command `DropHistory`, behind `stratavore history drop`. It is the only way to lose events that have not been exported to
-//! Postgres or RabbitMQ yet, which are called the backlog (rule P26 in docs/protocol.md). The event log is counted and trimmed in segments,
-//! which are runs of consecutive events.
+//! The replicated command `DropHistory`, behind `stratavore history drop`. The *backlog* consists of the events that have not been exported
+//! to Postgres or RabbitMQ yet. This command is the only way to lose them (rule P26 in docs/protocol.md). The event log is counted and
+//! trimmed in segments, which are runs of consecutive events.
 
 use serde::Serialize;
 
@@ -12,7 +12,7 @@ use crate::reply::Reply;
 use crate::row::RowKey;
 use crate::tx::Tx;
 
-/// Discards the oldest events that have not reached Postgres or RabbitMQ, until the backlog fills less than half of the log.
+/// Discards the oldest events that have not reached Postgres or RabbitMQ, until the backlog is below half of its size limit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct DropHistory {
     /// If true, exporting ends for good because the cluster has neither Postgres nor RabbitMQ any more. Nothing is discarded now; the log
@@ -33,6 +33,7 @@ impl CommandHandler for DropHistory {
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
+        // This row exists only while events are exported. Its `upto` is the last event that may be trimmed without loss.
         let Some(history) = tx.state().history().cloned() else { return Ok(Success::done(Reply::Done)) };
         if self.end {
             tx.event(
@@ -42,6 +43,7 @@ impl CommandHandler for DropHistory {
             tx.remove(RowKey::History);
             return Ok(Success::done(Reply::Done));
         }
+        // These describe the discarded segments that had unexported events.
         let (mut count, mut first, mut last) = (0, None, history.upto);
         while tx.state().backlog().is_alarming() {
             let Some(oldest) = tx.state().oldest_full_segment() else { break };
@@ -78,6 +80,7 @@ mod tests {
         lab.system(Command::NoteHistory(note)).unwrap();
         lab.user(drop()).unwrap();
         assert_eq!(lab.events_of(EventKind::HistoryDropped), 0, "there was room");
+        // Checking the state after each of these many commands would take too long.
         lab.checked = false;
         while !lab.state.backlog().is_full() {
             lab.set_quota("web", 9).unwrap();

@@ -55,6 +55,7 @@ impl CommandHandler for Finalize {
             tx.put(Row::Cluster(Arc::new(ClusterRecord { version: wanted, ..cluster })));
         }
         if present < VERSION_6 && tx.state().nodes().any(|node| node.removed) {
+            // A removed node knows the CA's private key, and older cluster versions did not replace the CA after a removal.
             mark_ca_exposed(tx);
         }
         Ok(Success::done(Reply::Done))
@@ -63,7 +64,7 @@ impl CommandHandler for Finalize {
 
 impl Finalize {
     /// Checks that every node supports the version, including learners, since they apply every entry too. Even this node is judged by its
-    /// row, so that all nodes decide alike.
+    /// replicated row and not by the running program, so that all nodes decide alike.
     fn check_members(&self, tx: &Tx<'_>) -> Result<(), Rejected> {
         let lacking = tx.state().nodes().filter(|node| !node.removed && node.max_version < self.version);
         let lacking: Vec<_> =
@@ -78,8 +79,8 @@ impl Finalize {
     }
 }
 
-/// Refuses a node that does not support the cluster version, since it would stop at the next entry. Only replicated numbers are compared:
-/// using this program's own version would make nodes of different releases decide differently.
+/// Refuses a node whose `max_version` is below the cluster's `version`, since it would stop at the next entry. Only replicated numbers are
+/// compared: using this program's own version would make nodes of different releases decide differently.
 pub(super) fn check_new_enough(version: u32, max_version: u32) -> Result<(), Rejected> {
     if max_version >= version {
         return Ok(());

@@ -1,5 +1,5 @@
-//! The replicated command `NotePressure`, with which a host reports that it is short of memory, or no longer is. It gets no new runners
-//! meanwhile.
+//! The replicated command `NotePressure`, with which a host reports that it is short of memory, or no longer is. The host gets no new
+//! runners while it is short of memory.
 
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
@@ -13,6 +13,7 @@ use crate::tx::Tx;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NotePressure {
     pub host: HostId,
+    /// Whether the host is short of memory.
     pub memory: bool,
 }
 

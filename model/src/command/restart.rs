@@ -1,6 +1,8 @@
 //! The replicated command `Restart`, behind `stratavore restart`. The runner keeps its id and gets a new epoch, which identifies one start.
-//! A runner is lost while the cluster cannot tell whether it runs. An ended runner is settled once it is proven that none of its processes
-//! is left. A project may have only so many runners at once; a runner that counts towards that limit is `admitted` and holds a quota place.
+//!
+//! A runner is *lost* while the cluster cannot tell whether it runs. An ended runner is *settled* once it is proven that none of its
+//! processes is left. A project may have only so many runners at once. A runner that counts towards that limit is *admitted*; the tests
+//! say that it holds a quota place.
 
 use serde::Serialize;
 
@@ -27,6 +29,7 @@ pub struct Restart {
 impl CommandHandler for Restart {
     const NAME: &'static str = "restart";
     const ALLOWED_SENDERS: Senders = Senders::Users;
+    /// The command is refused when the backlog of events that wait for export is nearly full.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenNearlyFull;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
@@ -41,6 +44,7 @@ impl CommandHandler for Restart {
         let runner = resolve_runner(tx.state(), &self.runner)?.clone();
         let id = runner.id;
         check_command_is_known(tx, &runner)?;
+        // A manual restart resets the counters that the back-off of automatic restarts is based on.
         let retry = runner.retry.clone().map(Retry::reset_counts);
         if runner.lost.is_some() {
             let message = format!("the host of runner {} does not answer, so it may still run", runner.name);
@@ -51,6 +55,7 @@ impl CommandHandler for Restart {
             RunnerState::Pending => start_at_once(tx, RunnerRecord { retry, ..runner }),
             RunnerState::Terminated | RunnerState::Failed => {
                 check_restartable(tx, &runner)?;
+                // The runner's session, if it has one, must not have continued under another runner.
                 owner::check_still_owns(tx.state(), &runner)?;
                 let stop_request_id = tx.request_id.or(runner.stop_request_id);
                 requeue(tx, RunnerRecord { stop_request_id, retry, ..runner }, REQUESTED_BY_USER);
@@ -59,7 +64,8 @@ impl CommandHandler for Restart {
                 if runner.retry != retry {
                     tx.put_runner(RunnerRecord { retry: retry.clone(), ..runner.clone() });
                 }
-                ask_to_stop(tx, RunnerRecord { retry, ..runner }, false, AfterStop::Restart);
+                let force = false;
+                ask_to_stop(tx, RunnerRecord { retry, ..runner }, force, AfterStop::Restart);
             }
         }
         Ok(Success { reply: Reply::Restarted(id), stored: StoredReply::Restarted(id) })
@@ -69,11 +75,12 @@ impl CommandHandler for Restart {
 /// The reason of a start that a person asked for.
 const REQUESTED_BY_USER: &str = "asked for";
 
-/// Cuts short the runner's back-off.
+/// Cuts short a pending runner's back-off, if the stored row has one. `runner` is that row with the back-off already cleared.
 fn start_at_once(tx: &mut Tx<'_>, runner: RunnerRecord) {
-    let waits =
+    let is_backing_off =
         |runner: &RunnerRecord| runner.retry.as_ref().is_some_and(|retry| retry.not_before > Millis(0));
-    if tx.state().runner(runner.id).is_some_and(waits) {
+    if tx.state().runner(runner.id).is_some_and(is_backing_off) {
+        // A runner that is not admitted still waits for the quota, and keeps that reason.
         let reason = if runner.admitted { String::new() } else { runner.reason.clone() };
         let runner = RunnerRecord { reason, ..runner };
         tx.runner_event(EventKind::RunnerRestarted, &runner, REQUESTED_BY_USER);

@@ -1,6 +1,6 @@
-//! The replicated command `SettleQuestion`, with which a host reports how a question has ended in the agent program. A question is an agent
-//! program's request for a permission, a choice or the approval of a plan. It can be answered both through the cluster and at the program's
-//! terminal, and only the program knows which answer came first (rule S7 in docs/protocol.md).
+//! The replicated command `SettleQuestion`, with which a host reports how a question has ended. A question is a coding agent's request for
+//! a permission, a choice or the approval of a plan. It can be answered both through the cluster and at the terminal of the coding agent's
+//! program. Only that program knows which answer came first and therefore counted (rule S7 in docs/protocol.md).
 
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
@@ -16,11 +16,13 @@ use crate::tx::Tx;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SettleQuestion {
     pub host: HostId,
+    /// The question's id.
     pub id: String,
     /// `taken`: the cluster's answer counted. `terminal`: an answer typed at the terminal counted. Anything else: no answer counted.
     pub outcome: String,
-    /// Details of an answer at the terminal, if known.
+    /// The choice that was made at the terminal, if known.
     pub choice: String,
+    /// The text that was typed at the terminal, if known.
     pub text: String,
 }
 
@@ -42,8 +44,9 @@ impl CommandHandler for SettleQuestion {
 impl SettleQuestion {
     fn settle(&self, tx: &mut Tx<'_>) {
         let row = tx.state().question(&self.id).filter(|row| row.host == self.host);
-        let awaited = row.filter(|row| row.closed.as_ref().is_none_or(|closed| closed.because == EPOCH_OVER));
-        let Some(mut question) = awaited.cloned() else { return };
+        // `EPOCH_OVER` means that the question was closed only because its session ended or moved, so the outcome is still missing.
+        let pending = row.filter(|row| row.closed.as_ref().is_none_or(|closed| closed.because == EPOCH_OVER));
+        let Some(mut question) = pending.cloned() else { return };
         let counted = match self.outcome.as_str() {
             "taken" => question.answer.is_some(),
             TERMINAL => {
@@ -62,9 +65,10 @@ impl SettleQuestion {
             }
             _ => false,
         };
+        // An empty reason for closing means that the answer counted.
         match question.closed.as_ref().map(|closed| closed.at) {
             None => close_question(tx, question, if counted { "" } else { WITHDRAWN }),
-            // The runner's end was reported first and closed the question, as happens with a short session. Record that the answer did
+            // The program's end was reported first and closed the question, as happens with a short session. Record that the answer did
             // count.
             Some(at) if counted => {
                 question.closed = Some(Closed { because: String::new(), at });

@@ -1,6 +1,6 @@
 //! Announces this node's current addresses and version to the cluster if the replicated state has other ones
-//! (rules P21, P22 in docs/protocol.md). The node proposes the change itself. If it hears from no leader,
-//! which may know only its old address, it asks the other nodes to propose the change.
+//! (rules P21, P22 in docs/protocol.md). The node proposes the change itself. The leader may know only the node's old
+//! address, and so fail to reach it. A node that hears from no leader therefore asks the other nodes to propose the change.
 //!
 //! Those nodes reply with the node keys that they know. A node that was away for long thereby learns of nodes
 //! that joined meanwhile, and can accept one of them as leader.
@@ -46,7 +46,9 @@ pub(crate) struct Announce {
     pub(crate) node: NodeId,
     pub(crate) addresses: NodeAddresses,
     pub(crate) raft: Handle,
+    /// The gRPC connections to the other nodes.
     pub(crate) channels: Channels,
+    /// Decides which keys this node accepts in a TLS handshake.
     pub(crate) registry: Arc<Registry>,
 }
 
@@ -66,12 +68,13 @@ impl Announce {
         }
     }
 
-    /// Asks the other nodes for their node keys whenever this node has no leader. It refuses a leader whose
-    /// key it does not know, and could otherwise never catch up.
+    /// Asks the other nodes for the node keys that they know, whenever this node has no contact with a leader.
+    /// This node refuses a leader whose key it does not know, and could otherwise never catch up.
     async fn refresh_node_keys(&self) {
         loop {
             tokio::time::sleep(REFRESH_INTERVAL).await;
             if !self.raft.is_fresh() {
+                // The replies to an announcement carry the keys.
                 self.announce_through_peers().await;
             }
         }
@@ -84,7 +87,7 @@ impl Announce {
                 return Ok(());
             }
         }
-        // The applied state may be stale; compare only with the cluster's current state.
+        // The applied state may be stale, so compare only after `linearize` has brought it up to date.
         loop {
             match tokio::time::timeout(LEADER_TIMEOUT, self.raft.linearize()).await {
                 Ok(Ok(_)) if is_recorded(&self.raft, &self.announcement()) => return Ok(()),
@@ -147,7 +150,7 @@ pub(crate) fn is_recorded(raft: &Handle, announcement: &SetNodeAddress) -> bool 
     })
 }
 
-/// The keys of all nodes that the state admits.
+/// The hashes of all node keys that the replicated state currently accepts.
 pub(crate) fn admitted_node_keys(state: &State) -> Vec<v1::TrustedNode> {
     let admitted =
         |key: &&KeyRecord| query::admission(state, &key.spki, &key.identity) == query::Admission::Admitted;
@@ -158,7 +161,7 @@ pub(crate) fn admitted_node_keys(state: &State) -> Vec<v1::TrustedNode> {
     state.node_keys().filter(admitted).filter_map(node).collect()
 }
 
-/// The entry's actor is the node that it is about, regardless of which node proposes it.
+/// Builds the log entry for an announcement. Its actor is the announced node, regardless of which node proposes it.
 pub(crate) fn entry(announcement: SetNodeAddress) -> Entry {
     let actor = Actor::Node(announcement.node);
     Entry {

@@ -11,22 +11,22 @@ use crate::config::Config;
 fn is_loopback(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');
-    let named = host == "localhost" || host.ends_with(".localhost");
-    named || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    let is_localhost = host == "localhost" || host.ends_with(".localhost");
+    is_localhost || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
 /// Checks that a joining node and the existing nodes can reach each other's addresses. `from` is the source
 /// address of the join request.
 ///
 /// # Errors
-/// `bad_argument` with the node that has to advertise another address.
+/// `bad_argument`, with a message that says which node has to advertise another address.
 pub(crate) fn check(state: &State, joiner: &NodeAddresses, from: Option<IpAddr>) -> Result<(), Rejected> {
     let joiner_is_loopback = is_loopback(&joiner.raft);
-    let advertise = |message: String, next: &str| Rejected::bad_argument("advertise", message, next);
+    let reject = |message: String, advice: &str| Rejected::bad_argument("advertise", message, advice);
     if joiner_is_loopback && from.is_some_and(|from| !from.is_loopback()) {
         let message =
             format!("the joining node advertises {}, which only its own machine reaches", joiner.raft);
-        return Err(advertise(message, "join with --advertise and an address that the other nodes reach"));
+        return Err(reject(message, "join with --advertise and an address that the other nodes reach"));
     }
     let mut members = state.nodes().filter(|node| !node.removed);
     let Some(other) = members.find(|node| is_loopback(&node.addresses.raft) != joiner_is_loopback) else {
@@ -34,12 +34,12 @@ pub(crate) fn check(state: &State, joiner: &NodeAddresses, from: Option<IpAddr>)
     };
     let (id, at) = (other.id, &other.addresses.raft);
     Err(if joiner_is_loopback {
-        advertise(
+        reject(
             format!("the joining node advertises {}, which node {id} at {at} cannot reach", joiner.raft),
             "join with --advertise and an address that the other nodes reach",
         )
     } else {
-        advertise(
+        reject(
             format!("node {id} advertises {at}, which the joining node cannot reach"),
             "restart that node with `stratavored run --advertise HOST` first, then join again",
         )
@@ -52,8 +52,8 @@ pub(crate) fn warn_of_loopback(config: &Config, host: &str) {
     if config.daemon.listen.is_some() || is_loopback(&format!("{host}:0")) {
         return;
     }
-    let found: Vec<_> = (host, 0).to_socket_addrs().into_iter().flatten().map(|at| at.ip()).collect();
-    if let Some(address) = found.first().filter(|_| found.iter().all(IpAddr::is_loopback)) {
+    let ips: Vec<_> = (host, 0).to_socket_addrs().into_iter().flatten().map(|at| at.ip()).collect();
+    if let Some(address) = ips.first().filter(|_| ips.iter().all(IpAddr::is_loopback)) {
         tracing::warn!(
             "{host} is {address} on this machine, so no other machine will reach this node; run it with \
              --listen 0.0.0.0 (daemon.listen), or advertise its network address"

@@ -19,7 +19,8 @@ pub struct Quotas {
 }
 
 impl Quotas {
-    const fn text(&self, quota: Quota) -> (&'static str, Option<&String>) {
+    /// The quota's key in the configuration, and its value as written there.
+    const fn key_and_text(&self, quota: Quota) -> (&'static str, Option<&String>) {
         match quota {
             Quota::Runners => ("quotas.max_runners", self.max_runners.as_ref()),
             Quota::Cpu => ("quotas.max_cpu", self.max_cpu.as_ref()),
@@ -30,26 +31,26 @@ impl Quotas {
 
     /// The parsed amount, where 0 means no limit. `None` if it is not set or is invalid.
     pub(crate) fn amount(&self, quota: Quota) -> Option<u64> {
-        quota.amount(self.text(quota).1?).ok()
+        quota.amount(self.key_and_text(quota).1?).ok()
     }
 
     /// Builds the command that sets the quotas. The caller sets the daily tokens separately, as a budget.
-    /// `configured` is a text form of the whole section, by which the leader detects changes.
+    /// The command's `configured` is a text form of the whole section, by which the leader detects changes.
     pub(crate) fn command(&self) -> SetResourceQuotas {
-        let named =
-            Quota::ALL.into_iter().filter_map(|it| Some(format!("{}={}", it.name(), self.amount(it)?)));
+        let pair = |quota: Quota| Some(format!("{}={}", quota.name(), self.amount(quota)?));
+        let pairs = Quota::ALL.into_iter().filter_map(pair);
         SetResourceQuotas {
             project: None,
             runners: self.amount(Quota::Runners),
             cpu_milli: self.amount(Quota::Cpu),
             memory_bytes: self.amount(Quota::Memory),
-            configured: Some(named.collect::<Vec<_>>().join(" ")).filter(|text| !text.is_empty()),
+            configured: Some(pairs.collect::<Vec<_>>().join(" ")).filter(|text| !text.is_empty()),
         }
     }
 
     pub(crate) fn validate(&self) -> Vec<Problem> {
         let unreadable = Quota::ALL.into_iter().filter_map(|quota| {
-            let (key, Some(text)) = self.text(quota) else { return None };
+            let (key, Some(text)) = self.key_and_text(quota) else { return None };
             Some(Problem::new(key, format!("it cannot be {text:?}; {}", quota.amount(text).err()?)))
         });
         let out_of_bounds =

@@ -9,13 +9,14 @@ use stratavore_store::ArchiveConfig;
 use crate::config::Problem;
 use crate::config::secret::Secret;
 
+/// The smallest allowed value of `bytes_max`.
 const BYTES_MIN: u64 = 1 << 20;
 
 /// Section `sessions`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Sessions {
-    /// How long a session keeps running on a host that has lost contact; at most `lease.hold_max_ms`.
+    /// How long a session keeps running on a host that has lost contact with the cluster; at most `lease.hold_max_ms`.
     pub hold: String,
     /// Sessions that have been inactive this long are deleted. Empty means never.
     pub keep: String,
@@ -47,10 +48,12 @@ impl Default for Sessions {
 }
 
 impl Sessions {
+    /// `None` if `hold` is not a valid duration.
     pub(crate) fn hold_ms(&self) -> Option<u64> {
         millis(&self.hold)
     }
 
+    /// `None` if `keep` is empty or not a valid duration.
     pub(crate) fn keep_ms(&self) -> Option<u64> {
         millis(&self.keep)
     }
@@ -69,22 +72,23 @@ impl Sessions {
     }
 
     pub(crate) fn validate(&self) -> Vec<Problem> {
-        let no_length =
+        let bad_duration =
             |key, text: &str| Problem::new(key, format!("{text:?} is no length of time like 10m or 90d"));
-        let small =
+        let too_small =
             || Problem::new("sessions.bytes_max", format!("{} is less than {BYTES_MIN}", self.bytes_max));
-        let archive = self.archive().and_then(|archive| archive.check().err());
+        let archive_error = self.archive().and_then(|archive| archive.check().err());
         let problems = [
-            self.hold_ms().is_none().then(|| no_length("sessions.hold", &self.hold)),
+            self.hold_ms().is_none().then(|| bad_duration("sessions.hold", &self.hold)),
             (!self.keep.is_empty() && self.keep_ms().is_none())
-                .then(|| no_length("sessions.keep", &self.keep)),
-            (self.bytes_max < BYTES_MIN).then(small),
-            archive.map(|error| Problem::new("sessions.archive", error.to_string())),
+                .then(|| bad_duration("sessions.keep", &self.keep)),
+            (self.bytes_max < BYTES_MIN).then(too_small),
+            archive_error.map(|error| Problem::new("sessions.archive", error.to_string())),
         ];
         problems.into_iter().flatten().collect()
     }
 }
 
+/// Parses a positive duration such as `10m` into milliseconds.
 fn millis(text: &str) -> Option<u64> {
     let length = humantime::parse_duration(text).ok().filter(|length| *length > Duration::ZERO)?;
     u64::try_from(length.as_millis()).ok()

@@ -1,4 +1,7 @@
-//! Converts between the messages of a host's agent and the model. An observation is the agent's report of one runner's state.
+//! Converts between the messages of a host's agent and the types of the replicated state.
+//!
+//! An *observation* is the agent's report of one runner's state. Its *epoch* identifies one start of the runner, and `rev` numbers the
+//! observations within that epoch. A *fence* is a host's means of killing a runner's whole process tree.
 
 use stratavore_model::command::{HostConnect, Observation};
 use stratavore_model::host::{Fence, HostFacts};
@@ -17,6 +20,7 @@ pub(crate) fn host_connect(host: HostId, gateway: NodeId, hello: v1::Hello) -> H
         agent_version: hello.version,
         gateway,
         connection: hello.connection,
+        // The newest Raft log position whose placements of runners the agent has received. It has the same type as an epoch.
         seen: hello.seen.map(id::epoch_of),
         observations: observations(host, hello.runners),
     }
@@ -34,15 +38,15 @@ fn facts(message: v1::HostFacts) -> HostFacts {
 
 /// Converts the valid observations, and logs a warning for each other one, since a correct agent never sends those.
 pub(crate) fn observations(host: HostId, messages: Vec<v1::Observation>) -> Vec<Observation> {
-    let readable = |message: v1::Observation| {
+    let convert = |message: v1::Observation| {
         let name = message.runner.clone();
-        let read = observation(message);
-        if read.is_none() {
+        let converted = observation(message);
+        if converted.is_none() {
             tracing::warn!(%host, runner = %name.escape_debug(), "observation cannot be read");
         }
-        read
+        converted
     };
-    messages.into_iter().filter_map(readable).collect()
+    messages.into_iter().filter_map(convert).collect()
 }
 
 fn observation(message: v1::Observation) -> Option<Observation> {

@@ -19,16 +19,18 @@ pub(crate) fn question(row: &QuestionRecord) -> v1::Question {
         text: asked.text,
         truncated: asked.truncated,
         choices: asked.choices,
+        // A question of the kind `TERMINAL` can be answered only at the session's terminal.
         takes_text: row.asked.kind != TERMINAL,
         state: row.state().into(),
-        choice: answer.map(|it| it.choice.clone()).unwrap_or_default(),
-        answer_text: answer.map(|it| it.text.clone()).unwrap_or_default(),
-        answered_by: answer.and_then(|it| it.by.as_ref()).map(ToString::to_string).unwrap_or_default(),
-        answered_through: answer.map(|it| it.through.clone()).unwrap_or_default(),
-        closed_because: row.closed.as_ref().map(|it| it.because.clone()).unwrap_or_default(),
+        choice: answer.map(|given| given.choice.clone()).unwrap_or_default(),
+        answer_text: answer.map(|given| given.text.clone()).unwrap_or_default(),
+        answered_by: answer.and_then(|given| given.by.as_ref()).map(ToString::to_string).unwrap_or_default(),
+        answered_through: answer.map(|given| given.through.clone()).unwrap_or_default(),
+        closed_because: row.closed.as_ref().map(|closed| closed.because.clone()).unwrap_or_default(),
         asked_at_unix_ms: id::millis_or_zero(Some(row.asked_at)),
-        answered_at_unix_ms: id::millis_or_zero(answer.map(|it| it.at)),
+        answered_at_unix_ms: id::millis_or_zero(answer.map(|given| given.at)),
         started_by: row.started_by.to_string(),
+        // Whether the coding agent's own screen does not show the question.
         hidden: asked.hidden,
     }
 }
@@ -42,6 +44,7 @@ pub(crate) fn policy(row: &PolicyRecord, state: &State) -> v1::Policy {
         choice: if row.allows { ALLOW } else { DENY }.into(),
         created_by: row.created_by.to_string(),
         created_at_unix_ms: id::millis_or_zero(Some(row.created_at)),
+        // A policy applies only while its author may answer the questions that it covers.
         active: row.has_authority(state, row.project.as_ref()),
     }
 }

@@ -1,5 +1,6 @@
 //! The Prometheus metrics of the *projector*, which copies events to Postgres, and of the *relay*, which
 //! publishes them to RabbitMQ. Only the leader exports them, and only for the servers that are configured.
+//! The *outbox* holds the messages that the broker, RabbitMQ, has not confirmed yet.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -20,10 +21,15 @@ const CONFIRM_BUCKETS: &[f64] = &[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0,
 
 /// The counters and the histogram that the projector and the relay update as they work.
 pub(crate) struct HistoryCounters {
+    /// Events written to Postgres.
     events: AtomicU64,
+    /// Messages that the broker confirmed.
     delivered: AtomicU64,
+    /// Messages that the broker refused.
     refused: AtomicU64,
+    /// Messages that matched no queue.
     unrouted: AtomicU64,
+    /// The seconds from an event to the confirmation of its message.
     confirms: Histogram,
 }
 
@@ -51,8 +57,8 @@ impl HistoryCounters {
 
     pub(crate) fn delivered(&self, message: &Message) {
         self.delivered.fetch_add(1, Ordering::Relaxed);
-        let took = id::now().since(Millis(message.occurred_at_ms));
-        self.confirms.observe(took as f64 / 1000.0);
+        let took_ms = id::now().since(Millis(message.occurred_at_ms));
+        self.confirms.observe(took_ms as f64 / 1000.0);
     }
 
     pub(crate) fn unrouted(&self) {
@@ -67,8 +73,8 @@ impl HistoryCounters {
 impl History {
     /// Builds the metric families for one scrape.
     pub(crate) fn families(&self, raft: &Handle) -> Vec<MetricFamily> {
-        let now = self.shared.now();
-        if !now.leads || self.destination() == Destination::Nowhere {
+        let progress = self.shared.now();
+        if !progress.leads || self.destination() == Destination::Nowhere {
             return Vec::new();
         }
         let backlog = raft.read(stratavore_model::State::backlog);
@@ -94,15 +100,16 @@ impl History {
     }
 
     fn projector_families(&self, raft: &Handle) -> Vec<MetricFamily> {
-        let now = self.shared.now();
-        let counted = self.shared.counted();
+        let progress = self.shared.now();
+        let counters = self.shared.counted();
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed) as f64;
         let newest = raft.newest_event().ok().flatten();
-        let upto = now.projected.map(|projected| projected.upto);
-        let behind = newest != upto;
-        let lag = newest.map_or(0, |newest| index_of(newest).saturating_sub(upto.map_or(0, index_of)));
-        let since = now.projected.map_or(0, |projected| raft.read(|state| state.now()).since(projected.at));
-        let lag_seconds = if behind { since as f64 / 1000.0 } else { 0.0 };
+        let last_copied = progress.projected.map(|projected| projected.upto);
+        let behind = newest != last_copied;
+        let lag = newest.map_or(0, |newest| index_of(newest).saturating_sub(last_copied.map_or(0, index_of)));
+        let age_ms =
+            progress.projected.map_or(0, |projected| raft.read(|state| state.now()).since(projected.at));
+        let lag_seconds = if behind { age_ms as f64 / 1000.0 } else { 0.0 };
         vec![
             single_gauge(
                 "stratavore_projection_lag_index",
@@ -117,52 +124,52 @@ impl History {
             single_gauge(
                 "stratavore_projection_held",
                 "1 while projection into Postgres waits for something; health says for what.",
-                f64::from(u8::from(now.projector.is_some())),
+                f64::from(u8::from(progress.projector.is_some())),
             ),
             counter(
                 "stratavore_projected_events_total",
                 "Events that this node wrote to Postgres.",
-                [(Vec::new(), read(&counted.events))],
+                [(Vec::new(), read(&counters.events))],
             ),
         ]
     }
 
     fn relay_families(&self) -> Vec<MetricFamily> {
-        let now = self.shared.now();
-        let counted = self.shared.counted();
+        let progress = self.shared.now();
+        let counters = self.shared.counted();
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed) as f64;
         let mut families = vec![
             single_gauge(
                 "stratavore_outbox_depth",
                 "Messages that the broker has not confirmed.",
-                now.outbox.depth as f64,
+                progress.outbox.depth as f64,
             ),
             single_gauge(
                 "stratavore_outbox_parked",
                 "Messages that were given up for a queue that keeps refusing them.",
-                now.parked as f64,
+                progress.parked as f64,
             ),
             single_gauge(
                 "stratavore_outbox_oldest_seconds",
                 "Age of the oldest message that the broker has not confirmed.",
-                now.outbox.oldest_ms as f64 / 1000.0,
+                progress.outbox.oldest_ms as f64 / 1000.0,
             ),
             single_gauge(
                 "stratavore_relay_held",
                 "1 while the relay to RabbitMQ waits for something; health says for what.",
-                f64::from(u8::from(now.relay.is_some())),
+                f64::from(u8::from(progress.relay.is_some())),
             ),
             counter(
                 "stratavore_outbox_published_total",
                 "Messages that the broker confirmed, and refusals and returns.",
                 [
-                    (labels(&[("result", "confirmed")]), read(&counted.delivered)),
-                    (labels(&[("result", "refused")]), read(&counted.refused)),
-                    (labels(&[("result", "unrouted")]), read(&counted.unrouted)),
+                    (labels(&[("result", "confirmed")]), read(&counters.delivered)),
+                    (labels(&[("result", "refused")]), read(&counters.refused)),
+                    (labels(&[("result", "unrouted")]), read(&counters.unrouted)),
                 ],
             ),
         ];
-        families.extend(counted.confirms.collect());
+        families.extend(counters.confirms.collect());
         families
     }
 }

@@ -8,7 +8,7 @@ use stratavore_model::{EventId, Millis, SegmentRecord, State};
 /// Limits that trim nothing, since 0 disables a limit.
 pub(crate) const NOTHING: EventRetention = EventRetention { age_ms: 0, count: 0, bytes: 0 };
 
-/// The position of the cursor.
+/// The position of the cursor. An event is *projected* once it has been copied to Postgres.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Projected {
     /// The last event in Postgres.
@@ -17,8 +17,8 @@ pub(crate) struct Projected {
     pub(crate) at: Millis,
 }
 
-/// The events to keep: as many as both `age_ms` and `count` allow, but at least those of the last
-/// `recovery_ms`.
+/// Which events to keep although Postgres has them: at most `count`, and none older than `age_ms`. The events
+/// of the last `recovery_ms` are kept in any case.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct KeepWindow {
     pub(crate) age_ms: u64,
@@ -31,16 +31,17 @@ pub(crate) struct KeepWindow {
 pub(crate) fn limits(state: &State, projected: Option<Projected>, keep: KeepWindow) -> EventRetention {
     let Some(projected) = projected else { return NOTHING };
     let now = state.now();
+    // The log is trimmed in whole segments, which are runs of consecutive events.
     let segments: Vec<SegmentRecord> = state.segments().copied().collect();
     let count_of = |stays: &dyn Fn(&SegmentRecord) -> bool| -> u64 {
         segments.iter().filter(|segment| stays(segment)).map(|segment| u64::from(segment.count)).sum()
     };
-    let backlog = count_of(&|segment| segment.last > projected.upto);
+    let after_cursor = count_of(&|segment| segment.last > projected.upto);
     let recent = count_of(&|segment| segment.newest >= now.minus(keep.recovery_ms));
-    let behind_ms = now.since(projected.at).saturating_add(1);
+    let cursor_age_ms = now.since(projected.at).saturating_add(1);
     EventRetention {
-        age_ms: keep.age_ms.max(keep.recovery_ms).max(behind_ms),
-        count: backlog.saturating_add(keep.count).max(recent),
+        age_ms: keep.age_ms.max(keep.recovery_ms).max(cursor_age_ms),
+        count: after_cursor.saturating_add(keep.count).max(recent),
         // No byte limit is needed: the count bounds the size, and the state machine has a limit of its own
         // (rule P26).
         bytes: 0,
@@ -52,21 +53,21 @@ mod tests {
     use super::*;
     use stratavore_model::{ClockRecord, DAY_MS, Row};
 
-    const SEGMENT: u32 = 1024;
+    const SEGMENT_EVENTS: u32 = 1024;
     const KEEP: KeepWindow = KeepWindow { age_ms: 7 * DAY_MS, count: 2048, recovery_ms: 3_600_000 };
 
     fn id(index: u64) -> EventId {
         EventId { incarnation: 1, index, ordinal: 0 }
     }
 
-    /// Segments of 1024 events, one event an entry, an hour between two segments; now is an hour after the newest.
+    /// A state with this many segments, one per hour. Each Raft entry has one event. The clock is an hour past the newest segment.
     fn state(segments: u64) -> State {
-        let size = u64::from(SEGMENT);
+        let size = u64::from(SEGMENT_EVENTS);
         let rows = (0..segments).map(|n| {
             Row::Segment(SegmentRecord {
                 first: id(n * size + 1),
                 last: id((n + 1) * size),
-                count: SEGMENT,
+                count: SEGMENT_EVENTS,
                 bytes: 100 * size,
                 newest: Millis((n + 1) * 3_600_000),
                 chain: None,
@@ -80,11 +81,12 @@ mod tests {
     /// The first event that the state machine would keep under `bounds`.
     fn first_kept(state: &State, bounds: EventRetention) -> EventId {
         let mut left = state.event_totals().count;
-        let age = state.clock().age;
+        // The cluster has a separate clock for deleting old data.
+        let age_clock = state.clock().age;
         let mut segments = state.segments();
         loop {
             let segment = segments.next().unwrap();
-            let old = bounds.age_ms != 0 && segment.newest < age.minus(bounds.age_ms);
+            let old = bounds.age_ms != 0 && segment.newest < age_clock.minus(bounds.age_ms);
             if !(old || (bounds.count != 0 && left > bounds.count)) {
                 return segment.first;
             }
@@ -92,8 +94,9 @@ mod tests {
         }
     }
 
+    /// A cursor at the end of the given segment, counted from 1.
     fn projected(segment: u64) -> Option<Projected> {
-        Some(Projected { upto: id(segment * u64::from(SEGMENT)), at: Millis(segment * 3_600_000) })
+        Some(Projected { upto: id(segment * u64::from(SEGMENT_EVENTS)), at: Millis(segment * 3_600_000) })
     }
 
     #[test]
@@ -102,7 +105,8 @@ mod tests {
         for segment in [0, 1, 100, 399, 400] {
             let bounds = limits(&state, projected(segment), KEEP);
             let kept = first_kept(&state, bounds);
-            assert!(kept.index <= segment * u64::from(SEGMENT) + 1, "cursor {segment}: {kept} is the first");
+            let after_cursor = segment * u64::from(SEGMENT_EVENTS) + 1;
+            assert!(kept.index <= after_cursor, "cursor {segment}: {kept} is the first");
         }
     }
 

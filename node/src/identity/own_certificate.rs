@@ -1,6 +1,6 @@
 //! Renews this node's own certificates when two thirds of their lifetime have passed or the cluster's CA has
-//! changed. The node signs its existing key with the CAs in the replicated state, stores the certificates,
-//! and passes them to its listeners for new connections.
+//! changed. The replicated state holds the private keys of the current and all former CAs. The node has each
+//! of them certify its existing key, stores the certificates, and passes them to its listeners for new connections.
 //!
 //! This needs no other node, so a cluster that was down for longer than a certificate's lifetime can still
 //! start.
@@ -29,14 +29,16 @@ use crate::program::exit::Failure;
 /// just after boot.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The TLS configurations of all ports, each behind a watch.
+/// The TLS configurations of all ports. Each is in a watch channel, so that its listener sees a renewal.
 #[derive(Clone)]
 pub(crate) struct TlsPorts {
     grpc: watch::Sender<Arc<ServerConfig>>,
     raft: watch::Sender<Arc<ServerConfig>>,
     quic: watch::Sender<Arc<ServerConfig>>,
     join: watch::Sender<Arc<ServerConfig>>,
+    /// This node's key and certificates.
     own: watch::Sender<Arc<Credentials>>,
+    /// Decides which client keys are accepted.
     registry: Arc<Registry>,
 }
 
@@ -111,19 +113,21 @@ impl TlsPorts {
 /// The task that renews the certificates.
 pub(crate) struct OwnCertificate {
     node: NodeId,
+    /// The host name or address under which others reach this node.
     advertised: String,
+    /// The directory of the key and the certificates.
     pki: PathBuf,
     raft: Handle,
     ports: TlsPorts,
 }
 
 impl OwnCertificate {
-    /// Renews the certificates immediately if they are due, before they are presented to any peer.
+    /// Creates the task, and renews the certificates immediately if they are due, before they are presented to any peer.
     pub(crate) fn begin(node: &NodeFile, data_dir: &Path, raft: Handle, ports: TlsPorts) -> Self {
         let (advertised, pki) = (node.advertise.clone(), data_dir.join("pki"));
-        let own = Self { node: NodeId(node.node_id), advertised, pki, raft, ports };
-        own.renew_if_due();
-        own
+        let task = Self { node: NodeId(node.node_id), advertised, pki, raft, ports };
+        task.renew_if_due();
+        task
     }
 
     /// Runs until cancelled.
@@ -141,8 +145,8 @@ impl OwnCertificate {
     fn renew_if_due(&self) {
         let current = self.ports.own.borrow().clone();
         let now_s = self.raft.leader_time_or(id::now()).0 / 1000;
-        // Also renew a certificate that is not valid yet, issued while the clock was ahead. Nodes and agents
-        // of the first release refuse it.
+        // Also renew a certificate that is not valid yet because it was issued while the clock was ahead. Nodes
+        // and agents of the first release refuse such a certificate.
         let due = |validity: Validity| validity.renewal_due(now_s) || now_s < validity.not_before_unix_s;
         if self.raft.read(|state| has_every_ca(state, &current)) && !current.validity().is_ok_and(due) {
             return;
@@ -169,7 +173,7 @@ impl OwnCertificate {
     }
 }
 
-/// Whether `own` is certified by every CA in state, and by no other.
+/// Whether `own` is certified by every CA in the replicated state, and by no other.
 fn has_every_ca(state: &State, own: &Credentials) -> bool {
     state.cluster().is_none_or(|cluster| cluster.cas().map(|(ca, _)| ca).eq(own.cas().map(|ca| &**ca)))
 }

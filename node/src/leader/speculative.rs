@@ -34,8 +34,8 @@ impl SpeculativePlacer {
         Self { raft, counters, permits: Arc::new(Semaphore::new(IN_FLIGHT_MAX)) }
     }
 
-    /// Proposes the entry until its outcome is known; a launch goes with its placements, if they can be predicted. Only for entries that
-    /// may be applied twice ([`until_committed`]).
+    /// Proposes the entry until its outcome is known. A launch is proposed together with its placements, if they can be predicted. A
+    /// retry may commit the entry twice, so it must be idempotent (see [`until_committed`]).
     ///
     /// # Errors
     /// As [`until_committed`].
@@ -54,11 +54,11 @@ impl SpeculativePlacer {
     async fn try_speculative(&self, entry: &Entry) -> Option<Result<Applied, ProposeError>> {
         let Command::Launch(launch) = &entry.command else { return None };
         let _permit = self.permits.try_acquire().ok()?;
-        // Plan with the timestamp that both entries will carry (rule P4 in docs/protocol.md).
+        // Plan with the timestamp that both entries will carry, which comes from the leader's clock (rule P4 in docs/protocol.md).
         let entry = &Entry { at: self.raft.leader_time_or(entry.at), ..entry.clone() };
         let assign = self.assign(launch, entry)?;
-        let pair = self.raft.propose_speculative(entry.clone(), assign).await;
-        Some(pair.map(|(launched, assigned)| {
+        let outcome = self.raft.propose_speculative(entry.clone(), assign).await;
+        Some(outcome.map(|(launched, assigned)| {
             if let Some(assigned) = assigned {
                 self.counters.assigned(&assigned.reply);
             }
@@ -85,7 +85,9 @@ impl SpeculativePlacer {
 /// the launch will be refused.
 pub fn placements(state: &State, launch: &Launch, at: Millis) -> Vec<Placement> {
     let Some(project) = state.project(&launch.project) else { return Vec::new() };
+    // The admitted runners are those that count against the project's quota.
     let free_quota = project.max_runners.saturating_sub(state.admitted(&launch.project)) as usize;
+    // The only host that the launch allows, if it names one.
     let pinned = match launch.spec.host.as_str() {
         "" => None,
         host => match query::resolve_host(state, host) {
@@ -101,12 +103,14 @@ pub fn placements(state: &State, launch: &Launch, at: Millis) -> Vec<Placement> 
     if launch.spec.constraints.is_some() {
         return Vec::new();
     }
+    // The launch must not exceed any other quota either.
     if stratavore_model::quota::Usage::of(state)
         .excess(&launch.project, &launch.spec, launch.ids.len())
         .is_some()
     {
         return Vec::new();
     }
+    // What each runner requires of its host.
     let need = Need::of_spec(&launch.spec, pinned);
     let now = at.max(state.now());
     let hosts = stratavore_scheduler::plan_speculatively(&View::of(state), &need, launch.ids.len(), now);

@@ -17,9 +17,12 @@ use crate::leader::trimming::Trimming;
 /// The task that runs for one term of this node as leader.
 pub(crate) struct Timers {
     term: Term,
+    /// The export of events to Postgres and RabbitMQ.
     history: History,
     began: Instant,
+    /// Decides when a trim is due.
     trimming: Trimming,
+    /// Records the export's progress in the replicated state.
     notes: ProgressNotes,
 }
 
@@ -31,38 +34,40 @@ impl Timers {
 
     /// Runs until the term ends.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
-        // Record the export limit at once. Until the state has it, events that are not yet exported can grow
-        // without bound.
+        // The first note also records the size limit for events that are not yet exported. Propose it now, because
+        // until the state has that limit, those events can grow without bound.
+        let ignore_interval = false;
         tokio::select! {
             () = stop.cancelled() => return,
-            () = self.notes.propose_if_due(&self.history, &self.term, false) => {}
+            () = self.notes.propose_if_due(&self.history, &self.term, ignore_interval) => {}
         }
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
                 () = tokio::time::sleep(Trimming::CHECK_INTERVAL) => {}
             }
-            let due = self.due();
-            self.notes.propose_if_due(&self.history, &self.term, due).await;
-            if due {
+            let is_trim_due = self.is_trim_due();
+            // Before a trim, any progress of the export is noted without waiting for the usual interval.
+            self.notes.propose_if_due(&self.history, &self.term, is_trim_due).await;
+            if is_trim_due {
                 self.trim().await;
             }
         }
     }
 
-    fn due(&self) -> bool {
+    fn is_trim_due(&self) -> bool {
         let applied = *self.term.raft.applied().borrow();
         self.term.raft.read(|state| self.trimming.is_due(self.began.elapsed(), applied, state))
     }
 
     /// Trims until everything is within its bounds.
     async fn trim(&mut self) {
-        while self.due() {
-            let now = self.began.elapsed();
-            let events = self.history.retention(&self.term.raft);
-            let trim = Trim { elapsed_ms: self.trimming.elapsed_ms(now), events };
+        while self.is_trim_due() {
+            let term_age = self.began.elapsed();
+            let event_limits = self.history.retention(&self.term.raft);
+            let trim = Trim { elapsed_ms: self.trimming.elapsed_ms(term_age), events: event_limits };
             match self.term.propose(Command::Trim(trim)).await {
-                Ok(applied) => self.trimming.record_trim(now, applied.index),
+                Ok(applied) => self.trimming.record_trim(term_age, applied.index),
                 Err(error) => return tracing::info!(%error, "trim was not committed"),
             }
         }

@@ -58,16 +58,16 @@ impl Issuer {
     /// does not have `key` registered for `node`.
     ///
     /// # Errors
-    /// A CA in state does not work, which is a bug.
+    /// A CA in the state does not work, which is a bug.
     pub(crate) fn issue_to_self(
         &self,
         node: NodeId,
         key: &KeyPair,
         names: &[String],
     ) -> Result<Option<Credentials>, IssueError> {
-        let (actor, spki) = (Actor::Node(node), key.public().hash().0);
+        let (actor, key_hash) = (Actor::Node(node), key.public().hash().0);
         let cluster = self.raft.read(|state| {
-            let known = query::admission(state, &spki, &actor) == query::Admission::Admitted;
+            let known = query::admission(state, &key_hash, &actor) == query::Admission::Admitted;
             state.cluster().filter(|_| known).cloned()
         });
         cluster.map(|cluster| node_credentials(&cluster, node, key, names, self.now_s())).transpose()
@@ -77,7 +77,7 @@ impl Issuer {
     /// the join token contains that CA's hash. `key` must already be registered for `actor`.
     ///
     /// # Errors
-    /// The CA in state does not work, which is a bug.
+    /// This node has no contact with the leader or no state yet, or the CA does not work, which is a bug.
     pub(crate) fn issue(
         &self,
         actor: &Actor,
@@ -123,17 +123,18 @@ impl Issuer {
     /// certificate for it.
     async fn renew(&self, actor: Actor, current_key: SpkiHash, csr_der: &[u8]) -> Result<Issued, IssueError> {
         let key = PublicKey::from_csr(csr_der).map_err(IssueError::Request)?;
-        let new = key.hash().0;
-        if new != current_key {
-            let command = Command::RegisterKey(RegisterKey { present: current_key, new });
+        let new_key = key.hash().0;
+        if new_key != current_key {
+            let command = Command::RegisterKey(RegisterKey { present: current_key, new: new_key });
             let entry = Entry { actor: actor.clone(), request_id: None, at: id::now(), term: None, command };
             self.raft.propose(entry).await?.reply.into_result().map(drop::<Reply>)?;
         }
+        // Bring the local state up to date before issuing from it.
         self.raft.linearize().await.map_err(|_| IssueError::Stale)?;
         self.reissue(&actor, &key)
     }
 
-    /// Answers an agent's request for a new certificate.
+    /// Answers an agent's request for a new certificate. `current_key` is the hash of the key that it connected with.
     pub(crate) async fn answer(
         &self,
         link: &LinkHandle,
@@ -177,6 +178,7 @@ pub(crate) fn node_credentials(
         Credentials::new(ca.certificate_der(), &certificate, key.copy()?)
     };
     let mut all = cluster.cas().map(|ca| certified(ca).map_err(IssueError::Ca));
+    // The current CA comes first.
     let present = all.next().ok_or(IssueError::NoCluster)??;
     Ok(present.with_former(all.collect::<Result<_, _>>()?))
 }

@@ -1,5 +1,5 @@
 //! Validates a request to add a notification channel (a person's destination for notifications), and fills in the defaults. URLs and
-//! tokens are secrets, so no error quotes them.
+//! tokens are secrets, so no error quotes them. A message about a coding agent's question can have *buttons* or links that answer it.
 
 use stratavore_model::channel::{Destination, Disclosure, Preferences, Priority, QuietHours, Service};
 use stratavore_model::{DAY_MS, Rejected, SecretBytes};
@@ -15,9 +15,12 @@ use crate::time_zone;
 
 const NAME_BYTES_MAX: usize = 32;
 const FIELD_BYTES_MAX: usize = 1024;
+/// The most event patterns, and the most projects, that a channel may name.
 pub(crate) const LIST_MAX: usize = 32;
 const PATTERN_BYTES_MAX: usize = 128;
+/// How long a question may stay unanswered before a reminder is sent, unless the request says otherwise.
 const REMIND_AFTER_MS: u64 = 15 * 60 * 1000;
+/// The limit on `buttons_ms`, the time for which a message's buttons and links work. With 0, messages have none.
 const BUTTONS_MS_MAX: u64 = 7 * DAY_MS;
 
 /// The validated settings of a channel.
@@ -46,6 +49,7 @@ impl Settings {
         let (mut preferences, mut notes) = (preferences(request)?, Vec::new());
         if service == Service::Ntfy && ntfy::is_guessable(&destination) {
             preferences.buttons_ms = 0;
+            // `text` says how much a message may reveal. An explicit choice is respected.
             if request.text.is_empty() {
                 preferences.text = Disclosure::Names;
             }
@@ -115,6 +119,7 @@ fn destination(service: Service, request: &AddChannelRequest) -> Result<Destinat
     let from = if from.is_empty() && is_mail { to } else { from };
     let port = url.port().map(|port| format!(":{port}")).unwrap_or_default();
     let server = format!("{}{port}", url.host_str().unwrap_or_default());
+    // The form of the destination that lists and the audit log show. It contains no secret.
     let shown = match service {
         Service::Webhook => webhook::check(token).map(|()| server)?,
         Service::Ntfy => ntfy::check(&url, token).map(|()| server)?,
@@ -154,6 +159,7 @@ fn preferences(request: &AddChannelRequest) -> Result<Preferences, Rejected> {
         let message = format!("a channel names at most {LIST_MAX} events and {LIST_MAX} projects");
         return Err(Rejected::bad_argument("events", message, "use patterns such as 'budget.*'"));
     }
+    // An event is selected by the name of a group, such as `questions`, or by a pattern of event types.
     let is_known = |event: &String| {
         Group::is_name(event) || (event.len() <= PATTERN_BYTES_MAX && pattern::can_match(event))
     };
@@ -170,14 +176,15 @@ fn preferences(request: &AddChannelRequest) -> Result<Preferences, Rejected> {
             "give a shorter time",
         ));
     }
-    let default = || Group::ALL.iter().map(|group| group.name().to_owned()).collect();
+    let all_groups = || Group::ALL.iter().map(|group| group.name().to_owned()).collect();
     Ok(Preferences {
-        events: if request.events.is_empty() { default() } else { request.events.clone() },
+        events: if request.events.is_empty() { all_groups() } else { request.events.clone() },
         projects: request
             .projects
             .iter()
             .map(|name| id::parse("projects", name))
             .collect::<Result<_, _>>()?,
+        // Whether to notify also about runners that other people have started.
         everybody: request.everybody,
         text: parse_choice(
             "text",
@@ -188,6 +195,7 @@ fn preferences(request: &AddChannelRequest) -> Result<Preferences, Rejected> {
         )?,
         min_priority: priority("min_priority", &request.min_priority, Priority::Min)?,
         quiet: (!request.quiet_hours.is_empty()).then(|| quiet_hours(&request.quiet_hours)).transpose()?,
+        // The lowest priority that is sent during quiet hours.
         wake_priority: priority("wake_priority", &request.wake_priority, Priority::Urgent)?,
         time_zone: time_zone::canonical_name(&request.time_zone)?,
         remind_after_ms: request.remind_after_ms.unwrap_or(REMIND_AFTER_MS),
@@ -195,15 +203,17 @@ fn preferences(request: &AddChannelRequest) -> Result<Preferences, Rejected> {
     })
 }
 
+/// Parses a range such as `22:00-07:00` into minutes after midnight.
 fn quiet_hours(text: &str) -> Result<QuietHours, Rejected> {
-    let minute = |time: &str| {
+    let minute_of_day = |time: &str| {
         let (hour, minute) = time.split_once(':')?;
         let (hour, minute): (u32, u32) = (hour.parse().ok()?, minute.parse().ok()?);
         (minute < 60 && (hour < 24 || (hour, minute) == (24, 0))).then(|| hour % 24 * 60 + minute)
     };
-    let hours = text
-        .split_once('-')
-        .and_then(|(from, until)| Some(QuietHours { from: minute(from)?, until: minute(until)? }));
+    let range = |(from, until): (&str, &str)| {
+        Some(QuietHours { from: minute_of_day(from)?, until: minute_of_day(until)? })
+    };
+    let hours = text.split_once('-').and_then(range);
     hours.filter(|hours| hours.from != hours.until).ok_or_else(|| {
         Rejected::bad_argument(
             "quiet_hours",

@@ -15,7 +15,7 @@ use crate::link::hub::{Hub, LinkHandle};
 use crate::link::relay::{self, RelayError, Replies, Requests};
 use crate::peer::channels::Channels;
 
-/// Frames queued for the gateway; beyond that the viewer waits.
+/// The most messages that are queued for the gateway. When the queue is full, the user's client has to wait.
 const REQUEST_QUEUE_CAPACITY: usize = 16;
 
 /// How this node reaches a host.
@@ -31,6 +31,9 @@ impl HostRoute {
     /// Returns the route from node `me` to the host, and the number of the agent's current connection. The
     /// replicated state decides which node is the gateway, because an older local connection may be dead and
     /// still look open until its idle timeout.
+    ///
+    /// `hub` holds the agents' connections to this node, and `channels` the connections to other nodes. The result
+    /// is `None` if the host is not connected.
     pub(crate) fn for_host(
         host: &HostRecord,
         me: NodeId,
@@ -73,6 +76,7 @@ async fn open_through_gateway(
     request: stream_header::Request,
 ) -> Result<(Requests, Replies), RelayError> {
     let broken = |why: String| RelayError::Broken(format!("its gateway, node {gateway}: {why}"));
+    // The returned `Replies` keeps this channel for as long as the stream is in use.
     let channel = channels.for_viewer(gateway).map_err(|error| broken(error.to_string()))?;
     let (to_gateway, requests) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
     let open = HostStreamOpen {

@@ -39,11 +39,13 @@ pub struct Initialized {
 /// # Errors
 /// The directory is in use or not empty, or the disk refuses.
 pub async fn init(data_dir: &Path, advertise: &Advertise, config: &Config) -> Result<Initialized, Failure> {
-    let ports = address::ports(config, advertise.port, None);
+    let recorded_ports = None;
+    let ports = address::ports(config, advertise.port, recorded_ports);
     refuse_zero(ports)?;
     let dir = DataDir::create(data_dir)?;
     let key_material = KeyMaterial::new(&advertise.host, ports)?;
     dir.save_credentials(&key_material.node)?;
+    // The first entry of the Raft log.
     let first = Entry {
         actor: Actor::System,
         request_id: None,
@@ -77,6 +79,7 @@ pub async fn init(data_dir: &Path, advertise: &Advertise, config: &Config) -> Re
 /// The ids, keys and certificates of the new cluster.
 struct KeyMaterial {
     cluster: ClusterId,
+    /// Random bytes that tell this cluster from a copy that is later restored from its backup.
     nonce: [u8; 16],
     ca: Ca,
     node: Credentials,
@@ -86,9 +89,9 @@ struct KeyMaterial {
 
 impl KeyMaterial {
     fn new(host: &str, ports: Ports) -> Result<Self, Failure> {
-        let random = |error: id::NoRandomness| Failure::generic("cannot make a cluster", &error);
-        let cluster = ClusterId::from_random(id::random().map_err(random)?);
-        let nonce = id::random().map_err(random)?;
+        let no_randomness = |error: id::NoRandomness| Failure::generic("cannot make a cluster", &error);
+        let cluster = ClusterId::from_random(id::random().map_err(no_randomness)?);
+        let nonce = id::random().map_err(no_randomness)?;
         let now_s = id::now().0 / 1000;
         let issue = || {
             let ca = Ca::generate(cluster.as_str(), now_s)?;
@@ -103,6 +106,7 @@ impl KeyMaterial {
         Ok(Self { cluster, nonce, ca, node, admin, addresses: address::advertised(host, ports) })
     }
 
+    /// The command that creates the cluster's state. An `spki` is the hash of a public key.
     fn command(&self, config: &Config) -> Result<InitCluster, Failure> {
         let admin: UserName =
             ADMIN.parse().map_err(|error| Failure::generic("the admin's name is not valid", &error))?;
@@ -123,6 +127,7 @@ impl KeyMaterial {
         })
     }
 
+    /// Writes a file with one context (a saved login) for the first user.
     fn save_admin(&self, path: &Path) -> Result<(), Failure> {
         let context = Context {
             cluster_id: self.cluster.to_string(),
@@ -133,14 +138,15 @@ impl KeyMaterial {
             key: self.admin.key_pem().to_string(),
         };
         let mut contexts = Contexts::default();
+        let make_current = true;
         contexts
-            .put(ADMIN, context, true)
+            .put(ADMIN, context, make_current)
             .and_then(|()| contexts.save(path))
             .map_err(|error| Failure::generic(&format!("cannot write {}", path.display()), &error))
     }
 }
 
-/// A new key and its certificate.
+/// Generates a key and has `ca` certify it. `names` are the host names and addresses that the certificate is valid for.
 pub(crate) fn certified(
     ca: &Ca,
     identity: &Identity,

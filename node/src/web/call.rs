@@ -16,12 +16,14 @@ use crate::api::error::ApiError;
 use crate::api::{Api, ResponseStream};
 use crate::identity::admission::Peer;
 
-/// A call's responses, encoded as protobuf. The API uses typed messages and the JSON layer dynamic ones, and both can convert to this
-/// form.
+/// A call's responses, encoded as protobuf. [`Api`] works with typed messages, and the code that speaks JSON works with dynamic ones.
+/// Both can be converted to and from these bytes.
 pub(super) type Replies = BoxStream<'static, Result<Vec<u8>, ApiError>>;
 
+/// One call of an RPC, ready to be dispatched.
 pub(super) struct Call {
     pub(super) api: Arc<Api>,
+    /// Who makes the call.
     pub(super) peer: Peer,
     /// The encoded request, or the first message of a client stream.
     pub(super) first: Vec<u8>,
@@ -47,6 +49,7 @@ fn request_stream<T: Message + Default + 'static>(
     requests.filter_map(|bytes| std::future::ready(decoded(&bytes).ok())).boxed()
 }
 
+// Defines `SERVICES` and `dispatch`. `api_services!` below invokes this macro with the list of all services and their RPCs.
 macro_rules! services {
     ($($module:ident::$service:ident in $server:ident
         unary { $($method:ident($request:ident) -> $response:ident,)* }
@@ -60,17 +63,17 @@ macro_rules! services {
             let Call { api, peer, first, more } = call;
             match name {
                 $($(stringify!($method) => Box::pin(async move {
-                    let who = api.authorize(&peer, stringify!($method)).await?;
-                    let response = Box::pin(api.$method(who, decoded::<v1::$request>(&first)?)).await?;
+                    let caller = api.authorize(&peer, stringify!($method)).await?;
+                    let response = Box::pin(api.$method(caller, decoded::<v1::$request>(&first)?)).await?;
                     Ok(stream::iter([Ok(response.encode_to_vec())]).boxed())
                 }),)*
                 $(stringify!($streaming_method) => Box::pin(async move {
-                    let who = api.authorize(&peer, stringify!($streaming_method)).await?;
-                    Box::pin(api.$streaming_method(who, decoded::<v1::$streaming_request>(&first)?)).await.map(encoded)
+                    let caller = api.authorize(&peer, stringify!($streaming_method)).await?;
+                    Box::pin(api.$streaming_method(caller, decoded::<v1::$streaming_request>(&first)?)).await.map(encoded)
                 }),)*
                 $(stringify!($duplex_method) => Box::pin(async move {
-                    let who = api.authorize(&peer, stringify!($duplex_method)).await?;
-                    Box::pin(api.$duplex_method(who, request_stream::<v1::$duplex_request>(first, more))).await.map(encoded)
+                    let caller = api.authorize(&peer, stringify!($duplex_method)).await?;
+                    Box::pin(api.$duplex_method(caller, request_stream::<v1::$duplex_request>(first, more))).await.map(encoded)
                 }),)*)*
                 _ => Box::pin(std::future::ready(Err(ApiError::NoMethod(format!("{name} is not a method of this node"))))),
             }
@@ -98,12 +101,14 @@ impl Call {
     }
 }
 
+/// Calls an RPC that has one request and one response. Both are encoded as protobuf.
 pub(super) async fn unary(
     api: Arc<Api>,
     peer: Peer,
     rpc: &MethodDescriptor,
-    first: Vec<u8>,
+    request: Vec<u8>,
 ) -> Result<Vec<u8>, ApiError> {
-    let mut replies = Call { api, peer, first, more: mpsc::channel(1).1 }.start(rpc).await?;
+    // There are no further messages, so `more` is a channel whose sender is never used.
+    let mut replies = Call { api, peer, first: request, more: mpsc::channel(1).1 }.start(rpc).await?;
     replies.next().await.ok_or_else(|| ApiError::Internal("a call had no answer".to_owned()))?
 }

@@ -31,18 +31,18 @@ impl Handle {
     /// When the database cannot be read.
     pub async fn scrub(&self) -> Result<Option<String>, RebuildError> {
         let store = self.shared.state.clone();
-        let found = tokio::task::spawn_blocking(move || {
+        let scrubbing = tokio::task::spawn_blocking(move || {
             let found = store.db().scrub()?;
             if let Some(damage) = &found {
                 store.report_damage(damage.clone());
             }
             Ok::<_, std::io::Error>(found)
         });
-        Ok(found.await.map_err(|error| RebuildError::Stopped(error.to_string()))??)
+        Ok(scrubbing.await.map_err(|error| RebuildError::Stopped(error.to_string()))??)
     }
 
     /// Replaces this node's state with a copy of `peer`'s. The node keeps voting and replicating meanwhile. Subscribers of
-    /// [`Self::changes`] are told that the whole state was replaced (rule P16). Returns the index of the new state.
+    /// [`Self::changes`] are told that the whole state was replaced (rule P16). Returns the log index that the new state reflects.
     ///
     /// # Errors
     /// See [`RebuildError`]. Nothing was changed then, and the caller can try another peer.
@@ -61,18 +61,18 @@ impl Handle {
         let store = self.shared.state.clone();
         let received =
             snapshot_stream::receive(&store, parts).await.map_err(|status| peer_error(&status.message()))?;
-        let at = received.meta.last_log_id.map_or(0, |id| id.index());
+        let snapshot_index = received.meta.last_log_id.map_or(0, |id| id.index());
         let mut applied = self.applied();
-        let caught_up = applied.wait_for(|applied| *applied >= at);
+        let caught_up = applied.wait_for(|applied| *applied >= snapshot_index);
         match tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up).await {
             Ok(Ok(_)) => {}
             Ok(Err(_)) => return Err(RebuildError::Stopped("the state is closing".into())),
-            Err(_) => return Err(RebuildError::Behind { at }),
+            Err(_) => return Err(RebuildError::Behind { at: snapshot_index }),
         }
         let log = self.shared.log.clone();
-        let rebuilt =
+        let rebuilding =
             tokio::task::spawn_blocking(move || store.rebuild(&log, &received.meta, &received.snapshot));
-        let index = rebuilt.await.map_err(|error| RebuildError::Stopped(error.to_string()))??;
+        let index = rebuilding.await.map_err(|error| RebuildError::Stopped(error.to_string()))??;
         tracing::info!(index, %peer, "the state was rebuilt from a peer");
         Ok(index)
     }

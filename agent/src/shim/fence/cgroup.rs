@@ -1,5 +1,5 @@
 //! Manages a runner's *leaf*: the cgroup v2 directory that contains all of its processes, so that they can be killed or frozen
-//! together. This needs no controllers, so it also works where v2 is mounted without any beside a v1 hierarchy.
+//! together. This needs no cgroup controllers, so it also works on hybrid systems, where all controllers belong to cgroup v1.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 pub struct Leaf {
     path: PathBuf,
     dir: File,
+    /// The leaf's `cgroup.kill` file.
     kill: File,
 }
 
@@ -47,8 +48,8 @@ impl Leaf {
         self.kill.as_fd()
     }
 
-    /// Sends KILL to every process in the leaf and below, at once and without a race against forks. False when the
-    /// leaf has been removed, which only an empty one can be.
+    /// Sends KILL to every process in the leaf and below, at once and without a race against forks. Returns false if the
+    /// leaf has been removed. Only an empty leaf can be removed, so no process is left then either.
     pub fn kill(&self) -> bool {
         (&self.kill).write_all(b"1").is_ok()
     }
@@ -75,7 +76,7 @@ impl Leaf {
         text.lines().filter_map(|line| line.parse().ok()).filter(|pid| *pid > 0).collect()
     }
 
-    /// Removes the leaf and what the runner made below it; does nothing while processes are in it.
+    /// Removes the leaf and any cgroups that the runner created below it. A cgroup that still has processes stays.
     pub fn remove(&self) {
         remove_tree(&self.path);
     }

@@ -1,4 +1,5 @@
-//! The bar chart of spending per day that `top` shows below its list of budgets. The bill counts days in UTC.
+//! The bar chart of spending per day that `top` shows below its list of budgets. Its data is the *bill*, the cluster's report of
+//! model usage and cost, which counts days in UTC.
 
 use jiff::Timestamp;
 use stratavore_proto::v1::{BillLine, Budget};
@@ -20,18 +21,19 @@ const BLOCKS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█
 pub(super) struct Chart {
     /// `None` stands for all projects.
     project: Option<String>,
+    /// Whether the bars count tokens instead of money.
     in_tokens: bool,
     /// The daily budget, if it counts exactly what the bars count.
     limit: Option<u64>,
-    /// The number of today, in days since 1970.
+    /// Today's date, in days since 1970.
     today: i64,
     /// Tokens or millionths of a dollar, the oldest day first.
     per_day: [u64; DAYS],
 }
 
 impl Chart {
-    /// `bill` must be grouped by day and then by project. The chart uses the unit of the `selected` budget, or the other one if
-    /// `other_unit` is set. For a project's budget it shows that project, and otherwise all projects.
+    /// `bill` must be grouped by day and then by project. The chart uses the unit of the `selected` budget, or dollars if none is selected.
+    /// `other_unit` swaps dollars and tokens. For a project's budget it shows that project, and otherwise all projects.
     pub(super) fn new(bill: &[BillLine], selected: Option<&Budget>, other_unit: bool, now_ms: i64) -> Self {
         let project = selected.and_then(|budget| budget.scope.strip_prefix("project:"));
         let in_tokens = selected.is_some_and(|budget| budget.unit == "tokens") != other_unit;
@@ -59,12 +61,13 @@ impl Chart {
     pub(super) fn lines(&self, width: usize, height: usize) -> Vec<String> {
         let rows = height.saturating_sub(LABEL_ROWS).max(1);
         let highest = self.per_day.into_iter().chain(self.limit).max().unwrap_or(0);
-        let top_label = self.amount(highest);
+        let top_label = self.format_amount(highest);
         let margin = top_label.len();
+        // The axis takes two columns: a space and a vertical line.
         let columns = width.saturating_sub(margin + 2).max(1);
-        let (shown, day_width) =
-            (&self.per_day[DAYS.saturating_sub(columns)..], (columns / DAYS).clamp(1, 4));
-        // Rounded up, so that every day with any spending has a bar.
+        let visible_days = &self.per_day[DAYS.saturating_sub(columns)..];
+        let day_width = (columns / DAYS).clamp(1, 4);
+        // The height of a bar, in eighths of a row. It is rounded up, so that every day with any spending has a bar.
         let eighths =
             |amount: u64| (u128::from(amount) * 8 * rows as u128).div_ceil(highest.max(1).into()) as usize;
         let limit_row = self.limit.map(|limit| eighths(limit).saturating_sub(1) / 8);
@@ -72,7 +75,7 @@ impl Chart {
         for row in (0..rows).rev() {
             let background = if limit_row == Some(row) { '┄' } else { ' ' };
             let mut line = format!("{:>margin$} │", if row + 1 == rows { top_label.as_str() } else { "" });
-            for amount in shown {
+            for amount in visible_days {
                 let filled = eighths(*amount).saturating_sub(row * 8).min(8);
                 let block = filled.checked_sub(1).map_or(background, |at| BLOCKS[at]);
                 line.extend(std::iter::repeat_n(block, (day_width - 1).max(1)));
@@ -80,25 +83,26 @@ impl Chart {
             }
             lines.push(line);
         }
-        let first = date(self.today + 1 - shown.len() as i64);
-        let rest = (shown.len() * day_width).saturating_sub(first.len());
+        // The bottom line has the first date on the left, and "today" right-aligned in the rest of the width.
+        let first = date(self.today + 1 - visible_days.len() as i64);
+        let rest = (visible_days.len() * day_width).saturating_sub(first.len());
         lines.push(format!("{:margin$}  {first}{:>rest$}", "", "today"));
         lines
     }
 
     fn title(&self) -> String {
-        let total = self.amount(self.per_day.into_iter().fold(0, u64::saturating_add));
+        let total = self.format_amount(self.per_day.into_iter().fold(0, u64::saturating_add));
         format!(
             "{}: {total}{} in {DAYS} days, {} today (UTC){}",
             self.project.as_deref().unwrap_or("All projects"),
             if self.in_tokens { " tokens" } else { "" },
-            self.amount(self.per_day[DAYS - 1]),
+            self.format_amount(self.per_day[DAYS - 1]),
             if self.limit.is_some() { "  ┄ daily budget" } else { "" },
         )
     }
 
     /// Formats an amount briefly: `$1.25`, `950`, `12.3k`, `4.0M`.
-    fn amount(&self, amount: u64) -> String {
+    fn format_amount(&self, amount: u64) -> String {
         if !self.in_tokens {
             let cents = amount.div_ceil(10_000);
             return format!("${}.{:02}", cents / 100, cents % 100);

@@ -1,4 +1,4 @@
-//! The copy of the cluster's data that the `top` dashboard displays.
+//! The copy of the cluster's data that the `top` dashboard displays. "Agent" here means the coding agent of a session.
 
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
@@ -30,8 +30,9 @@ pub(super) enum Group {
 /// A runner or a session as the list shows it. The texts are already single lines without control characters.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Entry {
-    /// The ids of the runner and of the session. One of them may be empty.
+    /// The runner's id; may be empty for a session.
     pub(super) runner: String,
+    /// The session's id; empty for a runner without a session.
     pub(super) session: String,
     pub(super) name: String,
     pub(super) project: String,
@@ -52,6 +53,7 @@ pub(super) struct Entry {
 
 impl Entry {
     fn of_runner(runner: &Runner) -> Self {
+        // The activity is the state of the runner's session, and is empty without one.
         let (state, activity) = (runner.state(), runner.activity.as_str());
         let exit = runner.exit.as_ref();
         let exited_nonzero = exit.is_some_and(|exit| exit.reason == "exited" && exit.code != Some(0));
@@ -64,6 +66,7 @@ impl Entry {
             (RunnerState::Paused, _) | (RunnerState::Running, "idle" | "throttled" | "parked") => Group::Idle,
             _ => Group::Working,
         };
+        // A parked runner has given up its host, and will resume by itself.
         let shows_activity =
             (state == RunnerState::Running && !activity.is_empty()) || view::runner::is_parked(runner);
         let detail = match exit {
@@ -105,7 +108,7 @@ impl Entry {
 
     pub(super) fn of_session(session: &Session) -> Self {
         let summary = crate::session::summary(session);
-        // For a live session only the last sentence is needed: its runner has newer information about what it waits for.
+        // For a live session only the agent's last sentence is needed. The runner's entry has newer information about what it waits for.
         let detail = if session.live { summary.last_sentence } else { view::session::status_line(session) };
         let command = session.spec.as_ref().map(|spec| view::runner::command_line(&spec.command));
         Self {
@@ -143,17 +146,17 @@ pub(super) struct Data {
     pub(super) alarms: Vec<String>,
     /// The spending per day and project, or the reason why it could not be read. `None` before the first response.
     pub(super) bill: Option<Result<Vec<BillLine>, String>>,
-    /// The newest entry is first.
+    /// The audit log, newest entry first.
     pub(super) audit: Vec<Rc<AuditEntry>>,
     /// The node's remark about the audit entries, or the reason why they could not be read. `None` before the first response.
     pub(super) audit_note: Option<Result<String, String>>,
-    /// While a new stream sends its initial snapshot, this holds the ids of the runners that it has sent so far.
+    /// A stream of runner updates begins with a snapshot of all runners. Until that is complete, this holds the ids received so far.
     snapshot_ids: Option<HashSet<String>>,
 }
 
 impl Data {
-    /// Notes that a new stream begins. The known runners stay on the screen until its snapshot is complete and shows which of them are
-    /// gone.
+    /// Notes that a new stream of runner updates begins. The known runners stay on the screen until the stream's snapshot is complete
+    /// and shows which of them are gone.
     pub(super) fn begin_snapshot(&mut self) {
         self.snapshot_ids = Some(HashSet::new());
     }

@@ -1,6 +1,10 @@
-//! Formats all details of one runner, for the `describe` command. An epoch identifies one start of a runner. The "fence" row
-//! names the host's means of killing the runner's whole process tree, and the "god" row gives the reason why an operator launched
-//! it beyond quotas and budgets.
+//! Formats all details of one runner, for the `describe` command. Some rows need an explanation:
+//!
+//! - "epoch" identifies one start of the runner.
+//! - "fence" names the host's means of killing the runner's whole process tree.
+//! - "god" gives the reason why an operator launched the runner beyond quotas and budgets.
+//! - "leftovers" lists its processes that could not be ended.
+//! - "slots" says how many of its host's units of capacity it takes.
 
 use std::time::Duration;
 
@@ -34,11 +38,13 @@ pub(super) fn detail(runner: &v1::Runner) -> String {
     let spec = runner.spec.clone().unwrap_or_default();
     let exit = runner.exit.clone().unwrap_or_default();
     let state = runner.state();
+    // While a runner is lost because its host is silent, the cluster keeps the state that the host reported last.
     let last_reported = match runner.state_under_lost() {
         RunnerState::Unspecified => String::new(),
-        word => format!(" (last reported {})", state_word(word)),
+        reported => format!(" (last reported {})", state_word(reported)),
     };
     let labels = spec.labels.iter().map(|(k, v)| format!("{k}={v}")).collect::<Vec<_>>().join(" ");
+    // A quota sets these limits where the spec names no CPU or memory.
     let share = runner.share.unwrap_or_default();
     let limits = [
         (spec.max_runtime_ms != 0).then(|| {
@@ -103,10 +109,10 @@ fn constraints_text(constraints: &v1::Constraints) -> String {
         ("prefer", prefer),
         ("avoid", avoid),
     ];
-    let typed = options.into_iter().flat_map(|(option, values)| {
+    let arguments = options.into_iter().flat_map(|(option, values)| {
         values.iter().filter(|value| !value.is_empty()).map(move |value| format!("--{option} {value}"))
     });
-    typed.collect::<Vec<_>>().join(" ")
+    arguments.collect::<Vec<_>>().join(" ")
 }
 
 /// Describes the restart policy, the number of restarts so far, and when the next one is due.
@@ -123,7 +129,7 @@ pub(super) fn restart_text(runner: &v1::Runner, policy: &str) -> String {
     text
 }
 
-/// Describes the start before the policy last restarted the runner. Its output is still available.
+/// Describes how and where the runner's previous start ended. The output of that start is still available.
 pub(super) fn last_start_text(runner: &v1::Runner) -> String {
     let Some(last) = &runner.last_start else { return String::new() };
     let how = last.exit.as_ref().map(exit_detail).unwrap_or_default();
@@ -132,6 +138,8 @@ pub(super) fn last_start_text(runner: &v1::Runner) -> String {
     format!("{how}; it was {epoch}{host} (logs --previous)")
 }
 
+/// Describes what the runner does when its host loses contact with the cluster. `json` has the policy that is in effect, which may
+/// differ from the requested one.
 pub(super) fn on_disconnect_text(runner: &v1::Runner, json: &RunnerJson) -> String {
     let asked = runner.spec.as_ref().map(v1::RunnerSpec::on_disconnect);
     if json.on_disconnect == "keep" && asked == Some(v1::OnDisconnect::Stop) {
@@ -154,6 +162,7 @@ fn usage_text(exit: &v1::Exit) -> String {
     format!("cpu {user:.2}s user, {system:.2}s system; memory {} MiB at most", exit.max_rss_bytes >> 20)
 }
 
+/// The "input" row, which is empty if there is nothing to point out.
 fn input_text(runner: &v1::Runner, spec: &v1::RunnerSpec) -> String {
     if spec.no_stdin {
         "none".into()

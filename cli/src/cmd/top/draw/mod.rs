@@ -1,5 +1,6 @@
 //! Draws the state of the `top` dashboard into a ratatui buffer. Drawing also updates the parts of the state that depend on the window:
-//! the scroll positions, and the time at which a question first became visible.
+//! the scroll positions, and the time at which a question first became visible. A *question* is a coding agent's request that a
+//! person must answer. `cell` turns untrusted text into one safe line, and `cut` shortens text to a width.
 
 mod form;
 
@@ -24,8 +25,9 @@ use crate::view::time;
 /// The data is marked stale if no node has confirmed it for this long, even if no call has failed.
 const STALE_MS: i64 = 10_000;
 
-/// Columns are dropped until the last one has `LAST_COLUMN_MIN` cells. Every other column gets at most `COLUMN_MAX`.
+/// Other columns of a table are dropped until the last column can be this wide.
 const LAST_COLUMN_MIN: usize = 20;
+/// The greatest width of every column but the last.
 const COLUMN_MAX: usize = 32;
 
 /// The chart of spending takes half of the list's rows, within these limits. With fewer rows it is left out.
@@ -71,6 +73,7 @@ fn too_small(state: &State) -> Lines {
     wrap(&text, state.size.0).into_iter().map(Line::from).collect()
 }
 
+/// All lines of the window: the summary, the open dialog or else the list, any notice, and the key hints.
 fn screen(state: &mut State) -> Lines {
     let (width, height) = state.size;
     let mut lines = vec![summary(state)];
@@ -96,10 +99,10 @@ fn screen(state: &mut State) -> Lines {
             )
         }
         Some(Dialog::Question(dialog)) => question(dialog, width, free_rows, state.now_ms),
-        Some(Dialog::Move { entry, hosts, at }) => {
+        Some(Dialog::Move { entry, hosts, at: chosen }) => {
             let title = title_line(&format!("move {} from {} to", entry.name, entry.host), "", width);
             let keys = "Enter after its turn  ! now, interrupting it  Esc back";
-            ([vec![title], host_choices(hosts, *at, free_rows.saturating_sub(1))].concat(), keys.into())
+            ([vec![title], host_choices(hosts, *chosen, free_rows.saturating_sub(1))].concat(), keys.into())
         }
         Some(Dialog::Kill(entry)) => {
             let text =
@@ -143,6 +146,7 @@ fn summary(state: &State) -> Line<'static> {
     let mut line = Line::default();
     for (at, (count, word, tone)) in counts.into_iter().enumerate().filter(|_| state.confirmed.is_some()) {
         let text = format!("{count} {}  ", if count == 1 { word.trim_end_matches('s') } else { word });
+        // The first count, of those waiting, is always shown.
         if at == 0 || (count > 0 && line.width() + text.len() + age.width() <= width) {
             line.push_span(Span::styled(text, style(if count > 0 { tone } else { Tone::Plain })));
         }
@@ -158,6 +162,7 @@ fn title_line(title: &str, right: &str, width: usize) -> Line<'static> {
     Line::styled(format!("{title}{gap}{right}"), Style::new().reversed())
 }
 
+/// The row of tabs, with the selected row's position on the right. A narrow window shows only the numbers of the other tabs.
 fn tabs(state: &State) -> Line<'static> {
     let mut line = Line::default();
     for (at, tab) in Tab::ALL.into_iter().enumerate() {
@@ -174,6 +179,7 @@ fn tabs(state: &State) -> Line<'static> {
     line
 }
 
+/// The row of tabs, any alarms or notes, and the visible part of the current tab's table.
 fn list(state: &mut State, free_rows: usize) -> Lines {
     let width = state.size.0;
     let mut lines = vec![tabs(state)];
@@ -189,6 +195,7 @@ fn list(state: &mut State, free_rows: usize) -> Lines {
         }
     }
     if state.rows.is_empty() {
+        // `refused` lists the tabs that the cluster does not let this user see.
         let text = match state.refused.iter().find(|(tab, _)| *tab == state.tab) {
             Some((_, why)) => why,
             None if state.confirmed.is_none() => "",
@@ -248,6 +255,7 @@ fn columns(headers: &[String], rows: &[Vec<String>], width: usize) -> Vec<(usize
     let last = headers.len() - 1;
     let widest = |at: usize| rows.iter().map(|row| row[at].width()).fold(headers[at].len(), usize::max);
     let mut columns: Vec<_> = (0..last).map(|at| (at, widest(at).min(COLUMN_MAX).min(width / 2))).collect();
+    // Two spaces follow each column.
     let used = |columns: &[(usize, usize)]| columns.iter().map(|(_, width)| width + 2).sum::<usize>();
     while columns.len() > 2 && used(&columns) + widest(last).min(LAST_COLUMN_MIN) > width {
         columns.pop();
@@ -256,6 +264,7 @@ fn columns(headers: &[String], rows: &[Vec<String>], width: usize) -> Vec<(usize
     columns
 }
 
+/// Joins a row's cells into one line. `columns` holds the index and the width of each cell to show.
 fn aligned(cells: &[String], columns: &[(usize, usize)]) -> String {
     let padded = |&(at, width): &(usize, usize)| {
         let text = cut(&cells[at], width);
@@ -286,6 +295,7 @@ fn list_keys(state: &State) -> String {
     format!("? keys  {filter}{row_keys}n new  / filter  q quit")
 }
 
+/// The hosts that a session can be moved to, scrolled so that the one at index `chosen` is visible.
 fn host_choices(hosts: &[Rc<Host>], chosen: usize, free_rows: usize) -> Lines {
     let line = |(at, host): (usize, &Rc<Host>)| {
         let text = format!("{}  ({} of {} slots used)", cell(&host.name), host.slots_used, host.slots);
@@ -300,15 +310,17 @@ fn question(dialog: &mut QuestionDialog, width: usize, free_rows: usize, now_ms:
         dialog.phase = Phase::Shown { since_ms: now_ms };
     }
     let question = Rc::clone(&dialog.question);
+    // The lines below the question's text: any error, and then the free-text answer being typed or else the choices.
     let mut below = wrapped(&dialog.problem, Tone::Bad, width, free_rows / 4);
-    let half = (free_rows / 2).saturating_sub(below.len()).max(1);
+    let answer_rows = (free_rows / 2).saturating_sub(below.len()).max(1);
     if let Some(typed) = &dialog.typed {
         let label = if question.kind == "options" { "Your answer" } else { "Deny, because" };
         let rows = wrap(&escape_invisible(&format!("{label}: {typed}▏")), width);
-        below.extend(rows[rows.len().saturating_sub(half)..].iter().cloned().map(Line::from));
+        below.extend(rows[rows.len().saturating_sub(answer_rows)..].iter().cloned().map(Line::from));
     } else if dialog.phase != Phase::Gone {
-        let first = (dialog.chosen.unwrap_or(0) + 1).saturating_sub(half);
-        below.extend(question.choices.iter().enumerate().skip(first).take(half).map(|(at, label)| {
+        let first = (dialog.chosen.unwrap_or(0) + 1).saturating_sub(answer_rows);
+        let visible_choices = question.choices.iter().enumerate().skip(first).take(answer_rows);
+        below.extend(visible_choices.map(|(at, label)| {
             selectable_line(
                 &cut(&format!("{} {}", at + 1, cell(label)), width - 2),
                 Style::new(),
