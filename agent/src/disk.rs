@@ -1,5 +1,5 @@
 //! Watches the free space under the data directory. When it is low (*disk pressure*), the disk counts as full and no new runner starts.
-//! A *reserve* file is kept, and deleted when an essential write fails for lack of space.
+//! A *reserve* file occupies some space in advance. It is deleted when an essential write fails for lack of space.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -14,9 +14,9 @@ const RESERVE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// On a small file system the reserve is at most its size divided by this.
 const RESERVE_DIVISOR: u64 = 16;
 
-/// Pressure begins when less than this is free (256 MiB hold four full output logs), or less than the file system's size divided by
-/// [`PRESSURE_DIVISOR`] if that is smaller.
+/// Pressure begins when the free space falls below a *threshold*, which is at most this. 256 MiB hold four full output logs.
 const PRESSURE_BYTES_MAX: u64 = 256 * 1024 * 1024;
+/// On a small file system the threshold is at most its size divided by this.
 const PRESSURE_DIVISOR: u64 = 20;
 
 /// Pressure ends only when this percentage of the threshold is free, so that a host near the threshold does not flap.
@@ -26,7 +26,9 @@ const RELIEF_PERCENT: u64 = 150;
 #[derive(Debug)]
 pub(crate) struct Disk {
     dir: PathBuf,
+    /// The path of the reserve file.
     reserve: PathBuf,
+    /// Whether there is disk pressure.
     full: bool,
 }
 
@@ -66,14 +68,14 @@ impl Disk {
                 return self.full;
             }
         };
-        let reserved = self.reserved();
-        let full = is_full(space, reserved, self.full);
+        let reserved_bytes = self.reserved_bytes();
+        let full = is_full(space, reserved_bytes, self.full);
         if full != self.full {
             warn!(full, available_bytes = space.available, dir = %self.dir.display(), "disk pressure changed");
         }
         self.full = full;
-        if !full && reserved == 0 {
-            self.refill(space);
+        if !full && reserved_bytes == 0 {
+            self.create_reserve(space);
         }
         full
     }
@@ -93,20 +95,20 @@ impl Disk {
     /// Bytes to free to end the pressure; 0 without pressure, or when the file system cannot be queried.
     #[must_use]
     pub(crate) fn bytes_to_free(&self) -> u64 {
-        self.space().map_or(0, |space| shortfall(space, self.reserved()))
+        self.space().map_or(0, |space| shortfall(space, self.reserved_bytes()))
     }
 
-    fn reserved(&self) -> u64 {
+    fn reserved_bytes(&self) -> u64 {
         std::fs::metadata(&self.reserve).map_or(0, |meta| meta.len())
     }
 
-    fn refill(&self, space: Space) {
+    fn create_reserve(&self, space: Space) {
         let bytes = RESERVE_BYTES_MAX.min(space.total / RESERVE_DIVISOR);
         match allocate(&self.reserve, bytes) {
             Ok(()) => info!(bytes, "disk reserve in place"),
             Err(error) => {
                 warn!(%error, "no disk reserve");
-                let _absent = std::fs::remove_file(&self.reserve);
+                let _best_effort = std::fs::remove_file(&self.reserve);
             }
         }
     }
@@ -120,13 +122,14 @@ fn allocate(path: &Path, bytes: u64) -> io::Result<()> {
 
 /// Whether the disk counts as full. The space of a deleted reserve does not count as free, so deleting the reserve does not end the
 /// pressure.
-fn is_full(space: Space, reserved: u64, was_full: bool) -> bool {
-    let (free, threshold) = (free(space, reserved), threshold(space));
+fn is_full(space: Space, reserved_bytes: u64, was_full: bool) -> bool {
+    let (free, threshold) = (free(space, reserved_bytes), threshold(space));
     free < if was_full { relief_threshold(threshold) } else { threshold }
 }
 
-fn free(space: Space, reserved: u64) -> u64 {
-    let missing = RESERVE_BYTES_MAX.min(space.total / RESERVE_DIVISOR).saturating_sub(reserved);
+/// The available space, less what it would take to bring the reserve to its full size.
+fn free(space: Space, reserved_bytes: u64) -> u64 {
+    let missing = RESERVE_BYTES_MAX.min(space.total / RESERVE_DIVISOR).saturating_sub(reserved_bytes);
     space.available.saturating_sub(missing)
 }
 
@@ -139,8 +142,8 @@ const fn relief_threshold(threshold: u64) -> u64 {
 }
 
 /// How many bytes must be freed to end the pressure; 0 while there is none.
-fn shortfall(space: Space, reserved: u64) -> u64 {
-    let (free, threshold) = (free(space, reserved), threshold(space));
+fn shortfall(space: Space, reserved_bytes: u64) -> u64 {
+    let (free, threshold) = (free(space, reserved_bytes), threshold(space));
     // One extra byte keeps the result above 0.
     if free < threshold { relief_threshold(threshold).saturating_sub(free).saturating_add(1) } else { 0 }
 }
@@ -160,15 +163,15 @@ mod tests {
     #[test]
     fn pressure_has_hysteresis_and_counts_the_reserve_once() {
         let total = 1000 * MIB;
-        let at = |available| Space { available: available * MIB, total };
-        // The threshold is 50 MiB, and the reserve 16 MiB.
-        assert!(!is_full(at(51), 16 * MIB, false));
-        assert!(is_full(at(49), 16 * MIB, false));
-        assert!(is_full(at(60), 0, false), "space for the missing reserve does not count");
-        assert!(is_full(at(60), 16 * MIB, true));
-        assert!(!is_full(at(80), 16 * MIB, true));
-        assert_eq!(shortfall(at(51), 16 * MIB), 0);
-        let space = at(49);
+        let with_mib = |available| Space { available: available * MIB, total };
+        // The threshold is 50 MiB, and the reserve 16 MiB. The last argument says whether the disk was full before.
+        assert!(!is_full(with_mib(51), 16 * MIB, false));
+        assert!(is_full(with_mib(49), 16 * MIB, false));
+        assert!(is_full(with_mib(60), 0, false), "space for the missing reserve does not count");
+        assert!(is_full(with_mib(60), 16 * MIB, true));
+        assert!(!is_full(with_mib(80), 16 * MIB, true));
+        assert_eq!(shortfall(with_mib(51), 16 * MIB), 0);
+        let space = with_mib(49);
         let freed = Space { available: space.available + shortfall(space, 16 * MIB), ..space };
         assert!(!is_full(freed, 16 * MIB, true), "so much is enough");
     }
@@ -180,7 +183,7 @@ mod tests {
         if disk.check() {
             return; // this machine's own disk is full
         }
-        assert!(disk.reserved() > 0);
+        assert!(disk.reserved_bytes() > 0);
         assert!(disk.release());
         assert!(!disk.release());
     }

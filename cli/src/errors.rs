@@ -61,6 +61,7 @@ pub(crate) struct Failure(Box<FailureData>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct FailureData {
+    /// The three lines and the exit code.
     text: failure::Failure<Exit>,
     /// The machine-readable reason: the one that the cluster sent, or [`NO_CONTEXT`], or empty.
     reason: String,
@@ -68,7 +69,7 @@ struct FailureData {
     silent: bool,
 }
 
-/// The reason of a failure that means that the user has no context (saved login to a cluster).
+/// The `reason` that says that the user has no context. A context is a saved login to a cluster.
 const NO_CONTEXT: &str = "no_context";
 
 /// What every command returns.
@@ -104,12 +105,14 @@ impl Failure {
         self.0.reason == NO_CONTEXT
     }
 
+    /// Sets the `cause:` line.
     #[must_use]
     pub(crate) fn cause(mut self, cause: impl Into<String>) -> Self {
         self.0.text.cause = cause.into();
         self
     }
 
+    /// Sets the `next:` line, which tells the user what to do.
     #[must_use]
     pub(crate) fn next(mut self, next: impl Into<String>) -> Self {
         self.0.text.next = next.into();
@@ -159,6 +162,7 @@ impl Failure {
             out.push_str(label);
             out.push_str(": ");
             let text = filter::one_line(text);
+            // Suggested commands get the program's path and the cluster options that the user typed.
             out.push_str(&if label == "error" { text } else { program::adapt_suggestions(&text) });
             out.push('\n');
         }
@@ -198,8 +202,8 @@ impl From<io::Error> for Failure {
 
 /// Whether a message already mentions a request field, by its protobuf name or by the name of its option.
 fn mentions_field(message: &str, field: &str) -> bool {
-    let last = field.rsplit('.').next().unwrap_or(field);
-    message.contains(field) || message.contains(&last.replace('_', "-"))
+    let last_part = field.rsplit('.').next().unwrap_or(field);
+    message.contains(field) || message.contains(&last_part.replace('_', "-"))
 }
 
 /// The details this program reads from a refusal.
@@ -207,6 +211,7 @@ fn mentions_field(message: &str, field: &str) -> bool {
 struct Detail {
     reason: String,
     next_step: String,
+    /// The request field that the refusal is about; may be empty.
     field: String,
 }
 
@@ -263,6 +268,7 @@ fn default_message(code: Code) -> &'static str {
     }
 }
 
+/// The `cause:` and `next:` lines for a failure that has none of its own.
 impl failure::Code for Exit {
     const GENERIC: Self = Self::Generic;
 

@@ -39,7 +39,7 @@ const NAMED: [(&str, &str); 34] = [
     ("caret", "^"),
 ];
 
-/// Names that completion offers.
+/// The key names that shell completion offers.
 pub(crate) fn names() -> impl Iterator<Item = &'static str> {
     NAMED.iter().map(|(name, _)| *name).chain(["ctrl-c", "ctrl-d", "ctrl-z", "alt-x"])
 }
@@ -57,12 +57,15 @@ pub(crate) fn bytes(key: &str) -> Result<Vec<u8>, String> {
     if let (Some(only), None) = (characters.next(), characters.next()) {
         return Ok(only.to_string().into_bytes());
     }
-    let stripped =
-        |prefixes: &[&str]| prefixes.iter().find_map(|p| lower.strip_prefix(p).map(|_| &key[p.len()..]));
-    if let Some(rest) = stripped(&["ctrl-", "c-", "^"]) {
-        return control(rest).map(|byte| vec![byte]).ok_or_else(|| unknown_key_message(key));
+    // The prefix is matched in lower case, but the rest keeps its case.
+    let after_prefix = |prefixes: &[&str]| {
+        prefixes.iter().find_map(|prefix| lower.strip_prefix(prefix).map(|_| &key[prefix.len()..]))
+    };
+    if let Some(rest) = after_prefix(&["ctrl-", "c-", "^"]) {
+        return control_byte(rest).map(|byte| vec![byte]).ok_or_else(|| unknown_key_message(key));
     }
-    if let Some(rest) = stripped(&["alt-", "meta-", "m-"]) {
+    if let Some(rest) = after_prefix(&["alt-", "meta-", "m-"]) {
+        // A terminal sends Alt as an ESC byte before the key.
         let mut bytes_with_prefix = vec![0x1b];
         bytes_with_prefix.extend(bytes(rest)?);
         return Ok(bytes_with_prefix);
@@ -71,11 +74,11 @@ pub(crate) fn bytes(key: &str) -> Result<Vec<u8>, String> {
 }
 
 /// The control character of a key: `ctrl-a` is 1, `ctrl-]` is 29, `ctrl-space` is 0, `ctrl-?` is 127.
-fn control(key: &str) -> Option<u8> {
+fn control_byte(key: &str) -> Option<u8> {
     match key.to_ascii_lowercase().as_str() {
         "space" | "@" => Some(0),
         "?" | "backspace" => Some(0x7f),
-        one if one.len() == 1 => match one.as_bytes()[0] {
+        single if single.len() == 1 => match single.as_bytes()[0] {
             letter @ b'a'..=b'z' => Some(letter - b'a' + 1),
             mark @ b'['..=b'_' => Some(mark - b'@'),
             _ => None,

@@ -1,7 +1,7 @@
 //! `stratavore`, the command line of a Stratavore cluster.
 //!
-//! `main` parses the arguments, runs one command on a single-threaded runtime, and turns a failure into three lines on stderr and
-//! an exit code. A command that needs no cluster reads no saved login and opens no connection.
+//! `main` parses the arguments, runs one command on a single-threaded runtime, and turns a failure into an exit code and three
+//! lines on stderr (`error:`, `cause:`, `next:`). A command that needs no cluster reads no saved login and opens no connection.
 
 mod app;
 mod args;
@@ -34,12 +34,15 @@ use crate::app::App;
 use crate::errors::{Exit, Failure};
 
 fn main() -> ExitCode {
+    // If the shell has called this program for completions, this prints them and exits.
     clap_complete::CompleteEnv::with_factory(line::for_completion).complete();
-    let line = stratavore_settings::tilde::arguments();
-    program::record_invocation(&line);
-    let invocation = match line::parse(line.clone()) {
+    // These are the process's arguments, with `~` expanded in the paths of our own options.
+    let arguments = stratavore_settings::tilde::arguments();
+    // Commands that messages suggest repeat the program's path and the cluster options as the user typed them.
+    program::record_invocation(&arguments);
+    let invocation = match line::parse(arguments.clone()) {
         Ok(invocation) => invocation,
-        Err(error) => return report_parse_error(&error, &line),
+        Err(error) => return report_parse_error(&error, &arguments),
     };
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -63,8 +66,8 @@ fn report_failure(failure: &Failure) -> ExitCode {
 }
 
 /// Handles an error from clap. clap also reports `--help` and `--version` as errors; those are printed as they are.
-fn report_parse_error(error: &clap::Error, line: &[OsString]) -> ExitCode {
-    match line::usage::failure(error, line) {
+fn report_parse_error(error: &clap::Error, arguments: &[OsString]) -> ExitCode {
+    match line::usage::failure(error, arguments) {
         Some(failure) => report_failure(&failure),
         None => {
             // A print error is ignored, because it means that the reader has gone away.

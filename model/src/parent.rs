@@ -1,5 +1,5 @@
-//! The ancestry of a session that another runner has started. Such a session also spends the budgets of its ancestors, and they may control
-//! it.
+//! The ancestry of a session that another runner has started. Such a session also spends the budgets of its ancestors, and its ancestors
+//! may control it.
 
 use serde::Serialize;
 use uuid::Uuid;
@@ -8,14 +8,14 @@ use crate::id::RunnerId;
 use crate::reply::{Code, Rejected};
 use crate::runner::{RunnerRecord, RunnerSpec};
 
-/// Maximum ancestors of a session. Each of its requests counts against all their budgets.
+/// The most ancestors that a session may have. Each of its model requests counts against the budgets of all of them.
 const DEPTH_MAX: usize = 8;
 
-/// The runner that has started a session. It stays the same when the session is resumed.
+/// The runner that has started a session. The parent stays the same when the session is resumed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Parent {
     pub runner: RunnerId,
-    /// That runner's session, if it has one, and its ancestors, nearest first.
+    /// That runner's session, if it has one, followed by that session's ancestors, nearest first.
     pub sessions: Vec<Uuid>,
 }
 
@@ -23,7 +23,7 @@ impl Parent {
     /// The `Parent` of the sessions that `runner` starts.
     ///
     /// # Errors
-    /// They would be nested too deeply.
+    /// Fails if those sessions would be nested too deeply.
     pub fn of(runner: &RunnerRecord) -> Result<Self, Rejected> {
         let own = runner.spec.session.as_ref().map(|session| session.id);
         let sessions: Vec<_> = own.into_iter().chain(runner.spec.ancestors().iter().copied()).collect();
@@ -36,18 +36,18 @@ impl Parent {
 }
 
 impl RunnerSpec {
-    /// The ancestors of its session, nearest first.
+    /// The ancestors of this runner's session, nearest first.
     #[must_use]
     pub fn ancestors(&self) -> &[Uuid] {
         self.parent.as_ref().map_or(&[], |parent| &parent.sessions)
     }
 
-    /// The budget scopes (`session:ID`) of its ancestors.
+    /// The budget scopes (`session:ID`) of the session's ancestors.
     pub fn inherited_scopes(&self) -> impl Iterator<Item = String> {
         self.ancestors().iter().map(|session| format!("session:{session}"))
     }
 
-    /// Whether `runner` or its session has started this one, directly or through other sessions.
+    /// Whether `runner` or its session has started the runner with this spec, directly or through other sessions.
     #[must_use]
     pub fn descends_from(&self, runner: &RunnerRecord) -> bool {
         self.parent.as_ref().is_some_and(|parent| parent.runner == runner.id)

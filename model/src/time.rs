@@ -9,23 +9,23 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Millis(pub u64);
 
-/// One day, the unit of most retention bounds.
+/// One day, the unit of most limits on how long data is kept.
 pub const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 impl Millis {
-    /// `ms` later.
+    /// The time `ms` milliseconds later.
     #[must_use]
     pub const fn plus(self, ms: u64) -> Self {
         Self(self.0.saturating_add(ms))
     }
 
-    /// `ms` earlier, not before 1970.
+    /// The time `ms` milliseconds earlier, but not before 1970.
     #[must_use]
     pub const fn minus(self, ms: u64) -> Self {
         Self(self.0.saturating_sub(ms))
     }
 
-    /// How long after `earlier`, 0 if it is not after.
+    /// The milliseconds from `earlier` to this time, or 0 if this time is not later.
     #[must_use]
     pub const fn since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)

@@ -20,17 +20,22 @@ use crate::peer::terminal::HostRoute;
 
 /// The feature that a host advertises if its agent can answer this request.
 const FEATURE: &str = "project-file";
+/// The most hosts that are considered for one launch.
 const HOSTS_MAX: usize = 32;
 /// Several hosts are asked concurrently, so that an unresponsive one does not delay the launch.
 const CONCURRENT_REQUESTS: usize = 3;
+/// How long to wait for a usable answer, from all hosts together.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reads project files from hosts. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct ProjectFiles {
+    /// This node.
     pub(crate) node: NodeId,
     pub(crate) raft: Handle,
+    /// The connections from hosts to this node.
     pub(crate) hub: Hub,
+    /// The connections to other nodes, through which their hosts are reached.
     pub(crate) channels: Channels,
 }
 
@@ -45,9 +50,10 @@ pub(crate) struct HostReplies {
 /// Whether a launch uses the project's directory on the hosts, rather than an empty directory or files that
 /// were uploaded or copied for it.
 pub(crate) fn is_on_hosts(state: &State, spec: &RunnerSpec) -> bool {
-    let resumed = spec.session.as_ref().filter(|it| it.resumes).and_then(|it| state.session(it.id));
+    let resumed =
+        spec.session.as_ref().filter(|session| session.resumes).and_then(|session| state.session(session.id));
     let session = resumed.map_or(&spec.session, |row| &row.spec.session);
-    session.as_ref().is_none_or(|it| it.origin.is_none() && it.workspace != Workspace::Scratch)
+    session.as_ref().is_none_or(|session| session.origin.is_none() && session.workspace != Workspace::Scratch)
 }
 
 impl ProjectFiles {
@@ -63,8 +69,8 @@ impl ProjectFiles {
     ) -> Result<HostReplies, Rejected> {
         let (hosts, path) = self.raft.read(|state| {
             (
-                hosts(state, project, spec),
-                state.project(project).map(|it| it.path.clone()).unwrap_or_default(),
+                hosts_to_ask(state, project, spec),
+                state.project(project).map(|row| row.path.clone()).unwrap_or_default(),
             )
         });
         let directory = if spec.workdir.is_empty() { &path } else { &spec.workdir };
@@ -111,22 +117,23 @@ impl ProjectFiles {
     }
 }
 
-/// The hosts to ask: the one that the launch names, or else those that run the project's runners and then any
-/// others. Without a named host, they must have the launch's labels.
-fn hosts(state: &State, project: &ProjectName, spec: &RunnerSpec) -> Vec<HostId> {
-    let answers =
-        |host: &&HostRecord| host.state == HostState::Ready && host.features.iter().any(|it| it == FEATURE);
+/// If the launch names a host, only that one is asked. Otherwise the hosts of the project's runners come first, and then
+/// the others that take new runners. All of these must have the launch's labels.
+fn hosts_to_ask(state: &State, project: &ProjectName, spec: &RunnerSpec) -> Vec<HostId> {
+    let can_answer = |host: &&HostRecord| {
+        host.state == HostState::Ready && host.features.iter().any(|feature| feature == FEATURE)
+    };
     if !spec.host.is_empty() {
         return query::resolve_host(state, &spec.host)
             .into_iter()
-            .filter(answers)
+            .filter(can_answer)
             .map(|host| host.id)
             .collect();
     }
-    let working = state.runners_of(project).take(HOSTS_MAX).filter_map(|runner| state.host(runner.host?));
+    let in_use = state.runners_of(project).take(HOSTS_MAX).filter_map(|runner| state.host(runner.host?));
     let has_labels =
         |host: &&HostRecord| spec.labels.iter().all(|(key, value)| host.labels.get(key) == Some(value));
     let mut seen = BTreeSet::new();
-    let all = working.chain(state.placeable().map(|(host, _)| host)).filter(has_labels);
-    all.filter(|host| seen.insert(host.id)).take(HOSTS_MAX).filter(answers).map(|host| host.id).collect()
+    let all = in_use.chain(state.placeable().map(|(host, _)| host)).filter(has_labels);
+    all.filter(|host| seen.insert(host.id)).take(HOSTS_MAX).filter(can_answer).map(|host| host.id).collect()
 }

@@ -12,6 +12,7 @@ pub(super) const STABLE_AFTER: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(super) struct Backoff {
+    /// The number of waits since the last reset.
     failures: u32,
 }
 

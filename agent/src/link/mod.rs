@@ -51,9 +51,11 @@ pub const REDIAL_INTERVAL_MAX: Duration = backoff::WAIT_MAX.saturating_add(dial:
 pub(crate) struct LinkParts {
     pub(crate) dir: DataDir,
     pub(crate) credentials: Arc<Credentials>,
+    /// The known nodes and their keys.
     pub(crate) trust: Trust,
     /// Whether to use UDP generic segmentation offload.
     pub(crate) gso: bool,
+    /// The queue of the agent's main loop, which learns from it what happens on the link.
     pub(crate) inputs: mpsc::Sender<Input>,
     pub(crate) sessions: Arc<Sessions>,
     /// Requests to find another link while the current one stays up.
@@ -68,7 +70,7 @@ pub(crate) struct Link {
     current: Option<LiveLink>,
     /// The failover to another node, if one is in progress.
     failover: Option<Failover>,
-    /// The node of the link that was lost last.
+    /// The id of the node whose link was lost last. It is dialled after the others.
     avoid: Option<u64>,
     followed: FollowedIncarnation,
 }
@@ -76,12 +78,17 @@ pub(crate) struct Link {
 /// An event on an established link.
 enum LinkUpdate {
     Ended(End),
+    /// A failover is wanted.
     Move(FailoverRequest),
+    /// The failover has finished: with a new connection, with the answer that this host was removed, or with nothing.
     Found(Option<Result<Box<Welcomed>, Revoked>>),
     /// A grant arrived. It allows a host without runners to pause its renewals for this long.
     Granted(Duration),
+    /// It is time to check whether the certificate needs renewal.
     CertificateDue,
+    /// The node has answered a request for a new certificate.
     Certificate(v1::CertificateResponse),
+    /// The list of nodes or of their keys has changed.
     Trust(v1::TrustUpdate),
 }
 
@@ -135,6 +142,7 @@ impl Link {
                     );
                 }
                 let order = choose::order(&self.parts.trust.nodes, self.avoid);
+                // Only a failover needs to know whether a hello was sent, so nothing reads this flag.
                 self.dialer().dial_round(order, &AtomicBool::new(false)).await?.map(Box::new)
             }
         };
@@ -160,10 +168,10 @@ impl Link {
 
     /// Handles the events of the current link until it ends or is replaced.
     async fn serve_link(&mut self) -> Result<(), Revoked> {
-        let mut certificate = tokio::time::interval(certificate::CHECK_PERIOD);
+        let mut certificate_timer = tokio::time::interval(certificate::CHECK_PERIOD);
         let Some(mut liveness) = self.current.as_ref().map(LiveLink::liveness) else { return Ok(()) };
         loop {
-            match self.next_update(&mut liveness, &mut certificate).await {
+            match self.next_update(&mut liveness, &mut certificate_timer).await {
                 LinkUpdate::Ended(end) => return self.on_end(end).await,
                 LinkUpdate::Move(requested) => self.start_failover(&requested),
                 LinkUpdate::Granted(pause) => {
@@ -181,8 +189,8 @@ impl Link {
                             self.switch_to(*welcomed).await;
                             return Ok(());
                         }
-                        // If this host had been removed, the current node would have closed the link. The other node is of another
-                        // incarnation, which has no authority over this host (rule P1).
+                        // If this host had been removed, the current node would have closed the link. So the other node is of another
+                        // incarnation, which has no authority over this host while the followed one still answers (rule P1).
                         Some(Err(Revoked)) if !self.followed.has_timed_out() => {
                             warn!(
                                 "another node says that this host was removed; the present one still answers it"
@@ -196,6 +204,7 @@ impl Link {
                     if let Some((link, request)) =
                         self.current.as_ref().zip(certificate::request_if_due(&self.parts.credentials))
                     {
+                        // If the queue is full, the next check asks again.
                         let _full = link.outbox.try_send(request);
                     }
                 }
@@ -210,7 +219,7 @@ impl Link {
     async fn next_update(
         &mut self,
         liveness: &mut LivenessProbe,
-        certificate: &mut tokio::time::Interval,
+        certificate_timer: &mut tokio::time::Interval,
     ) -> LinkUpdate {
         let Self { current, failover, parts, .. } = self;
         let Some(link) = current else { return std::future::pending().await };
@@ -228,7 +237,7 @@ impl Link {
             }
             found = found => LinkUpdate::Found(found),
             Ok(()) = link.granted.changed() => LinkUpdate::Granted(Duration::from_millis((*link.granted.borrow()).into())),
-            _ = certificate.tick() => LinkUpdate::CertificateDue,
+            _ = certificate_timer.tick() => LinkUpdate::CertificateDue,
             Some(response) = link.certificates.recv() => LinkUpdate::Certificate(response),
             Some(update) = link.trust.recv() => LinkUpdate::Trust(update),
         }
@@ -247,12 +256,14 @@ impl Link {
         self.failover = Some(Failover::start(self.dialer(), current_node, requested.kind, hello_sent));
     }
 
+    /// Makes a connection that a node has welcomed the current link.
     async fn switch_to(&mut self, welcomed: Welcomed) {
         self.followed.record_answer();
         self.store_trust(self.parts.trust.welcomed(&welcomed.welcome));
         let (dir, credentials) = (&self.parts.dir, &self.parts.credentials);
-        if let Some(trusting) = certificate::follow_ca(dir, credentials, &welcomed.welcome.trust_ca_der) {
-            self.parts.credentials = Arc::new(trusting);
+        // The cluster may have changed to a new CA, which the welcome then names.
+        if let Some(with_new_ca) = certificate::follow_ca(dir, credentials, &welcomed.welcome.trust_ca_der) {
+            self.parts.credentials = Arc::new(with_new_ca);
         }
         let sessions = Arc::clone(&self.parts.sessions);
         // This drops and closes the previous link, after `start` has announced the new one.

@@ -12,10 +12,10 @@ use super::launch::Launcher;
 use super::sweep::signal_process;
 use crate::shim::identity::Identity;
 
-/// The revision number of a shim's `running` report; revision 1 is `starting`.
+/// A shim numbers its reports about a runner: revision 1 is `starting`, and this one is `running`.
 const REV_RUNNING: u64 = 2;
 
-/// A `running` report built from the shim's identity file.
+/// Builds a `running` report from the shim's identity file, which describes the shim and its runner.
 pub(super) fn observation(identity: &Identity) -> v1::Observation {
     v1::Observation {
         runner: identity.runner.clone(),
@@ -23,6 +23,7 @@ pub(super) fn observation(identity: &Identity) -> v1::Observation {
         rev: REV_RUNNING,
         state: v1::RunnerState::Running.into(),
         pid: u32::try_from(identity.child).unwrap_or(0),
+        // The mechanism that contains the runner's processes, such as a cgroup.
         fence: identity.fence.clone(),
         started_at_unix_ms: identity.started_at_unix_ms,
         ..Default::default()
@@ -31,14 +32,15 @@ pub(super) fn observation(identity: &Identity) -> v1::Observation {
 
 impl Launcher {
     /// Ends the runner in `dir` without using its shim's socket. SIGTERM makes the shim stop the runner gracefully; with `force` the
-    /// shim is killed, and the runner's processes with it. Returns false when no shim is running. [`Launcher::adopt`] reports the
-    /// result.
+    /// shim is killed, and the runner's processes with it. Returns false when no shim is running. A later [`Launcher::adopt`]
+    /// finds out how the runner ended.
     ///
     /// # Errors
     /// When the directory cannot be read.
     pub fn signal_shim(&self, dir: &Path, force: bool) -> io::Result<bool> {
         let identity = Identity::read(dir)?.filter(|identity| identity.boot_id == self.boot_id());
         let signal = if force { Signal::KILL } else { Signal::TERM };
+        // The start time keeps the signal from reaching another process that has reused the shim's pid.
         Ok(identity.is_some_and(|identity| signal_process(identity.pid, identity.start_ticks, signal)))
     }
 }

@@ -1,8 +1,9 @@
 //! The entry points of `stratavore-agent` that run in a process of their own: as the command of a session's runner, and as the
 //! start of a command that a user runs with `stratavore exec`.
 //!
-//! A session's runner starts before the session's files are on the host. It polls a plan file that the agent writes, prints the
-//! agent's progress messages meanwhile, and starts the agent program when the plan is marked ready.
+//! A session's runner starts before the session's files are on the host. The host's agent fetches them, and writes a *plan* file that
+//! says how to start the *agent program*, such as Claude Code. The runner polls that file, and starts the program when the plan is
+//! marked ready. Meanwhile it prints the progress messages that the host's agent appends to a `.said` file next to the plan.
 
 use std::ffi::OsString;
 use std::fs::{self, OpenOptions};
@@ -33,15 +34,17 @@ pub(crate) const OWN_PROGRAM: &str = "/proc/self/exe";
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// The exit code that `env` and shells use when they could not run the command.
 pub(super) const NOT_STARTED: u8 = 125;
+/// The exit code that shells use for a command that does not exist.
 const NOT_FOUND: u8 = 127;
 
 /// The command line for the runner of a session. `epoch` identifies this start of the session.
 pub(super) fn command(session_dir: &SessionDir, epoch: u64) -> Vec<String> {
-    vec![OWN_PROGRAM.into(), SESSION.into(), session_dir.published(epoch).to_string_lossy().into()]
+    let plan_path = session_dir.published(epoch);
+    vec![OWN_PROGRAM.into(), SESSION.into(), plan_path.to_string_lossy().into()]
 }
 
-/// The entry point of a session's runner. Its arguments are the plan's path and, after a restart without the model proxy, one more
-/// word.
+/// The entry point of a session's runner. Its first argument is the plan's path. A second one, `direct`, is there only if
+/// `bypass_proxy_if_needed` has restarted the process.
 #[must_use]
 pub fn session() -> ExitCode {
     let path = PathBuf::from(std::env::args_os().nth(2).unwrap_or_default());
@@ -58,8 +61,8 @@ pub fn session() -> ExitCode {
     })
 }
 
-/// If the program's settings bypass the host's model proxy, this replaces the process with one whose environment does not point at
-/// the proxy. Otherwise it returns the plan.
+/// The program's model requests normally go through a proxy on the host. If the program's settings bypass that proxy, this replaces
+/// the process with one whose environment does not point at the proxy. Otherwise it returns the plan.
 fn bypass_proxy_if_needed(plan: RunPlan, path: &Path) -> Result<RunPlan, String> {
     let Some(env) = super::proxy::bypass(&plan) else { return Ok(plan) };
     print_to_stderr(
@@ -81,6 +84,7 @@ fn wait_until_ready(path: &Path) -> Result<RunPlan, String> {
     let mut printed_bytes = 0;
     loop {
         let plan = session_dir::read(path).ok_or_else(|| format!("{} cannot be read", path.display()))?;
+        // For a task or chat, turn the terminal's line editing off now: a message may arrive before the program starts.
         stratavore_adapter::accept_long_lines(&plan.start);
         let messages = fs::read_to_string(path.with_extension("said")).unwrap_or_default();
         print_to_stderr(messages.get(printed_bytes..).unwrap_or_default());
@@ -93,6 +97,7 @@ fn wait_until_ready(path: &Path) -> Result<RunPlan, String> {
     }
 }
 
+/// Runs the setup command, if there is one, and then the program, both in the session's work tree.
 fn run(RunPlan { mut start, setup, .. }: RunPlan) -> Result<ExitCode, String> {
     std::env::set_current_dir(&start.tree).map_err(|error| format!("{}: {error}", start.tree.display()))?;
     if let Some(setup) = setup {
@@ -128,7 +133,7 @@ fn hook_program() -> Option<PathBuf> {
 }
 
 /// The entry point of `stratavore exec`. It executes the command in its arguments in a new Unix session, with stdin as the
-/// controlling terminal if stdin is a terminal.
+/// controlling terminal if stdin is a terminal. `is_isolated` says that the command runs under a separate Unix account.
 #[must_use]
 pub fn exec(is_isolated: bool) -> ExitCode {
     if is_isolated {
@@ -157,7 +162,7 @@ fn print_to_stderr(text: &str) {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct StatusWriter {
     file: Option<PathBuf>,
-    /// Limits how often progress is written, and holds the last reason for waiting that was written.
+    /// The `Meter` limits how often progress is written. The string is the last reason for waiting that was written.
     #[serde(skip)]
     meter: Mutex<(Meter, String)>,
 }
@@ -180,10 +185,11 @@ impl StatusWriter {
         }
     }
 
+    /// Writes why the start is waiting, unless the reason is unchanged or it is too early for another message.
     pub(super) fn report_wait(&self, why: &str) {
-        let (meter, last) = &mut *locked(&self.meter);
-        if last != why && meter.is_due(Instant::now()) {
-            why.clone_into(last);
+        let (meter, last_reason) = &mut *locked(&self.meter);
+        if last_reason != why && meter.is_due(Instant::now()) {
+            why.clone_into(last_reason);
             self.write_line(&format!("waiting: {why}"));
         }
     }
@@ -194,6 +200,7 @@ impl StatusWriter {
         }
     }
 
+    /// Reports the progress of a checkpoint operation, counted in files.
     pub(super) fn step(&self, step: Step) {
         self.progress(step.what, Unit::Files, step.done, step.total);
     }

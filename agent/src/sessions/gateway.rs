@@ -1,5 +1,5 @@
-//! Makes calls for sessions to the gateway, the node that this agent is connected to at the moment. It also defines the error type
-//! of all session operations.
+//! Calls the gateway on behalf of sessions. The gateway is the node that this agent is connected to at the moment. This module also
+//! defines the error type of all session operations.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,8 +29,10 @@ pub(crate) enum Error {
     RunnerEnded,
     #[error("{0}")]
     Failed(String),
+    /// An error of the store, in which the nodes keep the data of sessions.
     #[error(transparent)]
     Store(#[from] RemoteError),
+    /// An error with a checkpoint of the session's work tree.
     #[error(transparent)]
     Tree(#[from] stratavore_checkpoint::Error),
     #[error("the session's files on the host cannot be used: {0}")]
@@ -49,6 +51,7 @@ impl From<Error> for std::io::Error {
 /// session.
 #[derive(Debug, Clone)]
 pub(super) struct Gateway {
+    /// The connection to the gateway, if there is one.
     link: watch::Receiver<Option<quinn::Connection>>,
     session: String,
     epoch: u64,
@@ -97,12 +100,14 @@ impl Gateway {
         let mut answer = answer.ok_or_else(|| Error::Transient("no node answers".into()))?;
         let Some(error) = answer.error.take() else { return Ok(answer) };
         Err(match error.code.as_str() {
+            // On the wire, "passing" means transient.
             "passing" => Error::Transient(error.message),
             "deleted" => Error::Deleted,
             _ => Error::Failed(error.message),
         })
     }
 
+    /// Waits for a connection, sends the call and reads the answer. Returns `None` if any of that fails.
     async fn exchange(&self, call: &HostCall) -> Option<HostAnswer> {
         let mut link = self.link.clone();
         let is_open = |link: &Option<quinn::Connection>| {
@@ -116,6 +121,7 @@ impl Gateway {
     }
 }
 
+/// Gives the journal code access to the store.
 impl Remote for Gateway {
     type Error = Error;
 
@@ -123,6 +129,7 @@ impl Remote for Gateway {
         Ok(self.call_with_retry(Call::Store(request)).await?.store.unwrap_or_default())
     }
 
+    /// Reports that `done` of `total` bytes of a transfer are through.
     fn moved(&self, done: u64, total: u64) {
         self.status_writer.progress("transfer", Unit::Bytes, done, total);
     }

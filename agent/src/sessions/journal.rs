@@ -29,24 +29,27 @@ pub(super) const SECRET_BYTES_MIN: usize = 8;
 #[derive(Debug)]
 pub(super) struct Journal {
     path: PathBuf,
+    /// Which agent program the session runs.
     kind: Kind,
     /// The number of bytes that are synced to disk.
     pub(super) length: u64,
     /// Records that are not on disk yet. They stay here if a write fails, as on a full disk.
     unwritten: Vec<u8>,
-    /// For each transcript, how many of its bytes the journals have.
+    /// For each transcript file, by name: how many of its bytes are already in the journals.
     offsets: BTreeMap<String, u64>,
+    /// Parses transcript lines into messages, and keeps a summary of the conversation.
     pub(super) reader: Reader,
+    /// The number of turns that have ended, in all runs.
     pub(super) turns: u32,
     /// The number of turns that ended in earlier runs.
     pub(super) turns_before: u32,
     /// The newest checkpoint.
     pub(super) last: Option<Mark>,
-    /// The newest permanent checkpoint. One that is taken within a turn is only kept until the next.
+    /// The newest permanent checkpoint. A checkpoint within a turn (`Why::Work`) is not permanent: only the newest of those is kept.
     pub(super) base: Option<Mark>,
     /// The most recent earlier run in which the program was started.
     pub(super) previous_run: Option<PreviousRun>,
-    /// The journal has the record of the program's end.
+    /// Whether this run's journal has the record of the program's end.
     pub(super) has_end: bool,
 }
 
@@ -57,7 +60,7 @@ pub(super) struct PreviousRun {
     pub(super) runner: String,
     /// Whether the program was stopped within a turn, or `None` if its journal has no end.
     pub(super) cut: Option<bool>,
-    /// The program exited without being stopped.
+    /// Whether the program exited without being stopped.
     pub(super) by_itself: bool,
 }
 
@@ -79,15 +82,16 @@ impl Journal {
             previous_run: None,
             has_end: false,
         };
+        // Each part is the journal of an earlier run, up to the offset at which it stops belonging to the conversation.
         for part in &plan.parts {
-            let (mut earlier, mut has_run) = (
-                PreviousRun { epoch: part.epoch, runner: String::new(), cut: None, by_itself: false },
-                false,
-            );
+            let mut earlier =
+                PreviousRun { epoch: part.epoch, runner: String::new(), cut: None, by_itself: false };
+            let mut program_has_run = false;
             read(session_dir, *part, |record| {
                 match &record {
                     Record::Begin(begin) => earlier.runner.clone_from(&begin.runner),
-                    Record::Totals(_) => has_run = part.epoch > 0,
+                    // Epoch 0 is not a run: its journal holds what was imported or uploaded.
+                    Record::Totals(_) => program_has_run = part.epoch > 0,
                     Record::End { cut, by_itself } => {
                         (earlier.cut, earlier.by_itself) = (Some(*cut), *by_itself)
                     }
@@ -99,7 +103,7 @@ impl Journal {
                 journal.apply(record);
                 Ok(())
             })?;
-            journal.previous_run = has_run.then_some(earlier).or(journal.previous_run);
+            journal.previous_run = program_has_run.then_some(earlier).or(journal.previous_run);
         }
         (journal.base, journal.turns_before, journal.has_end) = (journal.last.clone(), journal.turns, false);
         journal.length = read(session_dir, Point { epoch: plan.epoch, offset: u64::MAX }, |record| {
@@ -115,6 +119,7 @@ impl Journal {
         Ok(journal)
     }
 
+    /// Updates the state in memory with one record.
     fn apply(&mut self, record: Record) {
         match record {
             Record::Line { file, text, .. } => drop(self.reader.read(&file, text.as_bytes())),
@@ -130,7 +135,7 @@ impl Journal {
         }
     }
 
-    /// Appends records, followed by the totals. After an error they are written with the next write.
+    /// Appends records, followed by the totals. If writing fails, the records stay queued for the next write.
     pub(super) fn append(&mut self, records: impl IntoIterator<Item = Record>) -> io::Result<()> {
         for record in records {
             record.write(&mut self.unwritten);
@@ -141,6 +146,7 @@ impl Journal {
         self.sync()
     }
 
+    /// Writes the queued records, and syncs the file.
     fn sync(&mut self) -> io::Result<()> {
         if !self.unwritten.is_empty() {
             let file = OpenOptions::new().write(true).open(&self.path)?;
@@ -151,6 +157,7 @@ impl Journal {
         Ok(())
     }
 
+    /// The summary of the conversation so far, without a time.
     pub(super) fn totals(&self) -> Totals {
         let summary = self.reader.summary();
         Totals {
@@ -169,6 +176,7 @@ impl Journal {
     /// Appends the complete lines that the program has written since the last call.
     pub(super) fn follow(&mut self, session_dir: &SessionDir, secrets: &[String]) -> io::Result<()> {
         self.sync()?;
+        // The transcripts are in the program's directory, `agent()`. They are accessed as `owner`, the Unix account of the files.
         for (name, length) in session_dir.owner.transcripts(self.kind, session_dir.agent())? {
             let mut end = self.offsets.get(&name).copied().unwrap_or(0);
             if length <= end {
@@ -195,6 +203,7 @@ impl Journal {
         self.sync()
     }
 
+    /// Queues a transcript line, the messages in it, and the end of a turn if it ends one. `end` is the offset after the line in `file`.
     fn add_transcript_line(&mut self, file: &str, end: u64, text: String) {
         let entries = self.reader.read(file, text.as_bytes());
         self.offsets.insert(file.into(), end);
@@ -240,20 +249,20 @@ pub(super) fn read(
 }
 
 /// Rewrites the program's transcripts from the journals (rule S2 in docs/protocol.md). Existing files may be incomplete, or hold
-/// lines that were written after the session had continued on another host. Nothing is lost, because an earlier journal has their
-/// content.
+/// lines that were written after the session had continued on another host. Nothing is lost by replacing them, because an earlier
+/// journal has their content.
 pub(super) fn restore_transcripts(session_dir: &SessionDir, plan: &RunPlan) -> io::Result<()> {
     let dir = session_dir.agent();
     session_dir.owner.clear_conversation(plan.start.kind, dir.clone())?;
-    let mut open: Option<(String, File)> = None;
+    let mut open_transcript: Option<(String, File)> = None;
     for part in &plan.parts {
         read(session_dir, *part, |record| {
             let Record::Line { file, text, .. } = record else { return Ok(()) };
             let Some(path) = join_inside(&dir, &file) else { return Ok(()) };
-            if open.as_ref().is_none_or(|(name, _)| *name != file) {
-                open = Some((file, session_dir.owner.open(&path, Access::Append)?));
+            if open_transcript.as_ref().is_none_or(|(name, _)| *name != file) {
+                open_transcript = Some((file, session_dir.owner.open(&path, Access::Append)?));
             }
-            open.as_mut().map_or(Ok(()), |(_, file)| file.write_all((text + "\n").as_bytes()))
+            open_transcript.as_mut().map_or(Ok(()), |(_, file)| file.write_all((text + "\n").as_bytes()))
         })?;
     }
     Ok(())

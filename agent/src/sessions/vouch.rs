@@ -34,14 +34,17 @@ const KEY_FILE: &str = "access.key";
 const KEY_BYTES: usize = 32;
 /// The maximum number of connections from one Unix user.
 const CONNECTIONS_MAX: usize = 1024;
-/// The maximum numbers of calls in flight, per connection and per host. The host's connection to the node must keep streams free
-/// for uploading session data.
+/// The maximum number of calls in flight on one connection.
 const STREAMS_MAX: u32 = 4;
+/// The maximum number of calls in flight on this host. The host's connection to the node must keep streams free for uploading
+/// session data.
 const CALLS_MAX: usize = 24;
+/// A request is forwarded in one frame, which also needs room for the fields around it.
 const REQUEST_BYTES_MAX: usize = FRAME_BYTES_MAX - 4096;
 const PATH_BYTES_MAX: usize = 200;
 /// The prefix of a gRPC message: whether it is compressed, and its length.
 const PREFIX_BYTES: usize = 5;
+/// How long a new connection has to send its first line.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(30);
 const CALL_TIMEOUT: Duration = Duration::from_secs(40);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -56,8 +59,11 @@ type Body = StreamBody<futures::stream::Iter<std::vec::IntoIter<Result<Frame<Byt
 
 /// Creates and checks the proofs that runners authenticate with.
 pub(crate) struct RunnerAuthenticator {
+    /// The name of the local socket.
     socket: String,
+    /// This host's secret, from which the proofs are derived.
     key: Vec<u8>,
+    /// Limits the calls in flight to [`CALLS_MAX`].
     calls: Semaphore,
 }
 
@@ -93,6 +99,7 @@ impl RunnerAuthenticator {
     /// The proof is half of a keyed SHA-256 hash; the truncation rules out length extension. The hash covers the user id, so the
     /// proof is useless to another user who sees it.
     fn proof(&self, runner: &str, uid: u32) -> String {
+        // With an empty prefix, `by_content` is the first half of the SHA-256 hash, in hex.
         names::by_content("", &[&self.key[..], &uid.to_be_bytes(), runner.as_bytes()].concat())
     }
 
@@ -106,7 +113,7 @@ impl RunnerAuthenticator {
     }
 }
 
-/// Runs as long as the agent does.
+/// Accepts the runners' connections for as long as the agent runs. `sessions.voucher` is the [`RunnerAuthenticator`].
 pub(super) async fn run(sessions: Arc<Sessions>) {
     let (address, mut has_warned) = (Access::address(&sessions.voucher.socket), false);
     let listener = loop {
@@ -137,11 +144,12 @@ pub(super) async fn run(sessions: Arc<Sessions>) {
     }
 }
 
+/// Serves one connection from the Unix user `uid`.
 async fn serve(sessions: Arc<Sessions>, mut stream: UnixStream, uid: u32) {
     let Ok(Ok(line)) = timeout(GREETING_TIMEOUT, first_line(&mut stream)).await else { return };
     let runner = sessions.voucher.check(&line, uid);
     // An unauthenticated connection stays open long enough to receive the refusal.
-    let max_wait = if runner.is_some() { Duration::MAX } else { GREETING_TIMEOUT };
+    let lifetime_max = if runner.is_some() { Duration::MAX } else { GREETING_TIMEOUT };
     let service = hyper::service::service_fn(move |request| {
         let (sessions, runner) = (Arc::clone(&sessions), runner.clone());
         Box::pin(async move {
@@ -152,7 +160,7 @@ async fn serve(sessions: Arc<Sessions>, mut stream: UnixStream, uid: u32) {
     });
     let mut server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
     server.max_concurrent_streams(STREAMS_MAX);
-    timeout(max_wait, server.serve_connection(TokioIo::new(stream), service)).await.ok();
+    timeout(lifetime_max, server.serve_connection(TokioIo::new(stream), service)).await.ok();
 }
 
 /// Reads byte by byte, since HTTP/2 follows immediately.
@@ -167,6 +175,7 @@ async fn first_line(stream: &mut UnixStream) -> io::Result<Vec<u8>> {
     Err(io::ErrorKind::InvalidData.into())
 }
 
+/// Forwards one call to a node. `runner` is `None` if the connection's proof was invalid.
 async fn relay(sessions: &Sessions, runner: Option<RunnerKey>, request: Request<Incoming>) -> RunnerAnswer {
     let Some(runner) = runner else {
         return refusal(
@@ -181,6 +190,7 @@ async fn relay(sessions: &Sessions, runner: Option<RunnerKey>, request: Request<
     let call =
         RunnerCall { runner: runner.runner().into(), epoch: Some(runner.epoch().into()), path, request };
     let _permit = sessions.voucher.calls.acquire().await;
+    // The gateway is the node that this agent is connected to. The empty session and epoch 0 mean that the call concerns no session.
     match sessions.gateway("", 0).call_once(Call::Runner(call)).await {
         Ok(answer) => answer.runner.unwrap_or_default(),
         Err(Error::Transient(why)) => refusal(UNAVAILABLE, &why),
@@ -202,15 +212,18 @@ async fn first_message(mut body: Incoming) -> Option<Bytes> {
     }
 }
 
+/// Builds a gRPC error. Its message is percent-encoded text, so each character that would need encoding becomes an encoded space.
 fn refusal(code: &str, message: &str) -> RunnerAnswer {
     let message = message.replace(|c: char| !c.is_ascii_graphic() || c == '%', "%20");
     let trailers = [("grpc-status".into(), code.into()), ("grpc-message".into(), message)].into();
     RunnerAnswer { response: None, trailers }
 }
 
+/// Converts a node's answer into a gRPC response.
 fn response(answer: RunnerAnswer) -> Response<Body> {
     let message = answer.response.map(|message| {
         let mut framed = BytesMut::with_capacity(PREFIX_BYTES + message.len());
+        // The message is not compressed.
         framed.put_u8(0);
         framed.put_u32(message.len() as u32);
         framed.put(message);

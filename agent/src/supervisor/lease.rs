@@ -2,8 +2,8 @@
 //! node (rules P5, P13 in docs/protocol.md).
 //!
 //! The leader's answer to a renewal is a *grant*. A grant is valid if it echoes a renewal that this process sent, on any link, under
-//! the current boot id and *host epoch* (the period from the host's admission until the leader declares its runners dead). The
-//! `deadline` module derives from it the time at which each runner must be dead.
+//! the current boot id and *host epoch*. A host epoch is the period from the host's admission until the leader declares its runners
+//! dead. From each grant, the `deadline` module derives each runner's *deadline*, the time by which the runner must be dead.
 //!
 //! A grant may *extend* deadlines: by a fixed time during cluster maintenance, or without limit for a cluster's only host. A *bounding
 //! grant* ends such an extension. It carries a phase number, which the agent echoes in its renewals once all runners have normal
@@ -39,7 +39,7 @@ const PENDING_MAX: usize = 16;
 /// Another node is tried after this many unanswered renewals, and again each time that number doubles (rule P17).
 const UNANSWERED_MAX: u32 = 2;
 
-/// An idle host counts its pause from the arrival of the grant, but from no later than this many ns after the renewal. The leader sends
+/// An idle host's pause begins when the grant arrives, or this long after the renewal was sent if that is earlier. The leader sends
 /// grants in batches, so the hosts' next renewals then arrive together, and a node wakes once for many of them.
 const ROUND_TRIP_MAX_NS: u64 = 250 * NS_PER_MS;
 
@@ -47,11 +47,13 @@ const ROUND_TRIP_MAX_NS: u64 = 250 * NS_PER_MS;
 #[derive(Debug)]
 pub(super) struct Lease {
     pub(super) host_epoch: Option<Epoch>,
+    /// The time from the last answered renewal to its grant.
     pub(super) last_rtt_us: u64,
     /// The newest grant of the current host epoch. No runner starts without one (rule P10).
     pub(super) granted: Option<AcceptedGrant>,
     /// The current time in ns of CLOCK_BOOTTIME, as of the last input that included a time.
     pub(super) now_ns: u64,
+    /// The duration of the lease, as the node named it when it accepted the link.
     lease_ns: u64,
     /// The arrival time in ns and the phase number of the last bounding grant in this host epoch.
     bounding: Option<(u64, u64)>,
@@ -61,7 +63,7 @@ pub(super) struct Lease {
     idle: bool,
     /// The send times of the unanswered renewals on all links, oldest first. A renewal carries its send time in the field `b0_ns`.
     pending: VecDeque<u64>,
-    /// `None` while no link is timers.
+    /// `None` while no link is up.
     timers: Option<LinkTimers>,
 }
 
@@ -82,6 +84,8 @@ impl Default for Lease {
     }
 }
 
+/// The periods and next due times of the three periodic messages: the renewal, the load report, and the *resync*, which is the full list
+/// of this host's runners.
 #[derive(Debug)]
 struct LinkTimers {
     renew_ns: u64,
@@ -150,19 +154,23 @@ impl Lease {
         if has_runners { next_ns } else { next_ns.max(timers.idle_until_ns) }
     }
 
-    /// If the host was idle at its newest grant: how long a new runner must be able to run before it would be stopped for its deadline.
-    /// That is two renewal periods, so that a leader election does not end it. With less time left, the start waits for the next grant.
+    /// How long a new runner must be able to run before it would be stopped for its deadline. With less time left, its start waits for
+    /// the next grant. The margin is two renewal periods, so that a leader election does not end the runner. It is `None` unless the
+    /// host was idle at its newest grant.
     pub(super) fn idle_start_margin_ns(&self) -> Option<u64> {
         let renew_ns = self.timers.as_ref().map_or(RENEW_DEFAULT_MS * NS_PER_MS, |timers| timers.renew_ns);
         self.idle.then(|| renew_ns.saturating_mul(UNANSWERED_MAX.into()))
     }
 }
 
+/// Converts a period that the node has named. 0 means that it named none.
 fn period_ns(given_ms: u64, default_ms: u64) -> u64 {
     let ms = if given_ms == 0 { default_ms } else { given_ms.max(PERIOD_MIN_MS) };
     ms.saturating_mul(NS_PER_MS)
 }
 
+/// Queues the periodic messages that are due in `out`, and asks for another node if renewals go unanswered. `core` is the supervisor's
+/// state.
 pub(super) fn on_tick(core: &mut Core, now_ns: u64, out: &mut Effects) {
     core.lease.now_ns = now_ns;
     if now_ns < core.lease.next_ns(!core.runners.is_empty()) {
@@ -189,6 +197,7 @@ pub(super) fn on_tick(core: &mut Core, now_ns: u64, out: &mut Effects) {
     }
     if now_ns >= timers.next_resync_ns {
         timers.next_resync_ns = now_ns.saturating_add(timers.resync_ns);
+        // `seen` is the newest log position from which a node has told this agent what to run.
         let full = v1::Observed { runners: core.list(), full: true, seen: Some(core.seen.into()) };
         out.push(Effect::Send(Box::new(Message::Observed(full))));
     }
@@ -232,11 +241,12 @@ pub(super) fn on_grant(core: &mut Core, grant: &v1::Grant, now_ns: u64, out: &mu
     lease.idle = grant.idle_renew_ms > 0 && core.runners.is_empty();
     if let Some(timers) = &mut lease.timers {
         timers.unanswered = 0;
-        let from_ns = now_ns.min(sent_ns.saturating_add(ROUND_TRIP_MAX_NS));
+        let pause_start_ns = now_ns.min(sent_ns.saturating_add(ROUND_TRIP_MAX_NS));
         let pause_ns = u64::from(grant.idle_renew_ms) * NS_PER_MS;
-        timers.idle_until_ns = if lease.idle { from_ns.saturating_add(pause_ns) } else { 0 };
+        timers.idle_until_ns = if lease.idle { pause_start_ns.saturating_add(pause_ns) } else { 0 };
     }
     let granted = lease.accept_grant(grant, sent_ns, now_ns);
+    // Only a bounding grant may lower the runners' deadlines. Any other can only raise them.
     if grant.bounding {
         bound_all(core, &granted, out);
     } else {
@@ -250,9 +260,9 @@ impl Lease {
     /// Stores `grant` as the newest one. Its extension applies only if the renewal was sent after the last bounding grant arrived,
     /// because the leader may have answered an earlier renewal from older state (rule P13).
     fn accept_grant(&mut self, grant: &v1::Grant, sent_ns: u64, now_ns: u64) -> AcceptedGrant {
-        let newest_ns = self.granted.map_or(sent_ns, |granted| granted.renewal_sent_ns.max(sent_ns));
+        let newest_sent_ns = self.granted.map_or(sent_ns, |granted| granted.renewal_sent_ns.max(sent_ns));
         let unextended = AcceptedGrant {
-            renewal_sent_ns: newest_ns,
+            renewal_sent_ns: newest_sent_ns,
             lease_ns: self.lease_ns,
             hold_extension_ns: 0,
             unbounded: false,
@@ -264,11 +274,11 @@ impl Lease {
         } else if self.bounding.is_some_and(|(arrived_ns, _)| sent_ns < arrived_ns) {
             unextended
         } else {
-            let widen_ns = grant.widen_ms.saturating_mul(NS_PER_MS);
-            self.extended |= grant.unbounded || widen_ns > 0;
+            let extension_ns = grant.widen_ms.saturating_mul(NS_PER_MS);
+            self.extended |= grant.unbounded || extension_ns > 0;
             AcceptedGrant {
                 renewal_sent_ns: sent_ns,
-                hold_extension_ns: widen_ns,
+                hold_extension_ns: extension_ns,
                 unbounded: grant.unbounded,
                 ..unextended
             }

@@ -19,15 +19,17 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Updates the certificate or the CA of the context that the command used, if that is due.
 pub(crate) async fn if_due(app: &App) {
+    // `target` is the context that the command used, with its name and the file that it is saved in.
     let Some((target, client)) = app.target_and_client_if_used() else { return };
     let Ok(current) = target.credentials() else { return };
-    let other_ca = client.current_ca().filter(|ca| ca != current.ca_der());
-    let (what, renewed) = match other_ca {
+    let new_ca = client.current_ca().filter(|ca| ca != current.ca_der());
+    // `chain` formats an error together with its causes.
+    let (what, renewed) = match new_ca {
         Some(ca) => ("CA", current.trusting(&ca).map_err(|error| chain(&error))),
         None if is_renewal_due(&current) => ("certificate", request_renewal(client, &current).await),
         None => return,
     };
-    let outcome = renewed.and_then(|renewed| store(target, &renewed));
+    let outcome = renewed.and_then(|renewed| save_in_context(target, &renewed));
     if app.globals.debug {
         let text = match outcome {
             Ok(()) => format!("the {what} of context {} was renewed", target.name),
@@ -65,7 +67,7 @@ async fn request_renewal(client: &Client, current: &Credentials) -> Result<Crede
 }
 
 /// Writes the new certificate and CA into the context, unless another process has changed the context since it was read.
-fn store(target: &Target, renewed: &Credentials) -> Result<(), String> {
+fn save_in_context(target: &Target, renewed: &Credentials) -> Result<(), String> {
     Contexts::edit(&target.file, |contexts| {
         let context = contexts.contexts.get_mut(&target.name);
         if let Some(context) = context.filter(|context| context.certificate == target.context.certificate) {
@@ -101,6 +103,7 @@ mod tests {
         Credentials::new(ca.certificate_der(), &certificate, key).unwrap()
     }
 
+    /// Saves a context with these credentials in `dir`, replacing any earlier one.
     fn target(dir: &Path, credentials: &Credentials) -> Target {
         let file = dir.join("contexts.yaml");
         let context = Context {
@@ -115,7 +118,7 @@ mod tests {
         Target::new("c".to_owned(), file, context)
     }
 
-    fn stored(target: &Target) -> String {
+    fn saved_certificate(target: &Target) -> String {
         Contexts::load(&target.file).unwrap().contexts["c"].certificate.clone()
     }
 
@@ -135,11 +138,11 @@ mod tests {
         let ca = Ca::generate(CLUSTER, now() - 500 * DAY_S).unwrap();
         let (old, fresh) = (issued(&ca, 300), issued(&ca, 0));
         let before = target(dir.path(), &old);
-        store(&before, &fresh).unwrap();
-        assert_eq!(stored(&before), fresh.certificate_pem());
+        save_in_context(&before, &fresh).unwrap();
+        assert_eq!(saved_certificate(&before), fresh.certificate_pem());
         let other = issued(&ca, 1);
         target(dir.path(), &other);
-        store(&before, &fresh).unwrap();
-        assert_eq!(stored(&before), other.certificate_pem());
+        save_in_context(&before, &fresh).unwrap();
+        assert_eq!(saved_certificate(&before), other.certificate_pem());
     }
 }

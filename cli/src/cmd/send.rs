@@ -1,7 +1,7 @@
 //! The `send` command, which types into a runner's terminal without attaching.
 //!
 //! A retry must not type the text twice. Current nodes and agents prevent that by counting the bytes received under each request
-//! id, but those of the first release do not. So before a retry, the command checks that the bytes are counted.
+//! id, but those of Stratavore's first release do not. So before a retry, the command checks that the bytes are counted.
 
 use std::cell::Cell;
 use std::process::ExitCode;
@@ -62,13 +62,16 @@ pub(crate) async fn run(app: &App, args: SendArgs) -> Result<ExitCode> {
     } else {
         EarlierAttempts::Nothing
     });
+    // Set if the text may have been typed already, and a retry could type it again.
     let in_doubt = Cell::new(false);
-    let sent = app.client()?.mutate(&operation, args.request_id, async |channel, request_id| {
+    // `mutate` calls the closure once for each attempt.
+    let sending = app.client()?.mutate(&operation, args.request_id, async |channel, request_id| {
         let mut terminal = client::terminal(channel);
         let request = SendInputRequest { request_id, ..request.clone() };
         if earlier.get() != EarlierAttempts::Nothing {
             // A request without data types nothing. Its reply shows whether the node and the agent count the bytes.
             let probe = SendInputRequest { data: Default::default(), ..request.clone() };
+            // `taken` is the number of bytes that the runner has received under this request id.
             let counts_bytes = terminal.send_input(probe).await?.into_inner().taken.is_some();
             if !counts_bytes && earlier.get() == EarlierAttempts::Unknown {
                 in_doubt.set(true);
@@ -77,12 +80,13 @@ pub(crate) async fn run(app: &App, args: SendArgs) -> Result<ExitCode> {
         }
         earlier.set(EarlierAttempts::Unknown);
         let sent = terminal.send_input(request).await;
+        // `is_reply` tells a refusal by a node from a transport error.
         if sent.as_ref().is_err_and(client::is_reply) {
             earlier.set(EarlierAttempts::Refused);
         }
         sent
     });
-    match sent.await {
+    match sending.await {
         Err(_) if in_doubt.get() => Err(Failure::new(Exit::Timeout, format!("cannot {operation}"))
             .cause("it may have been typed already: an older version on the way cannot tell")
             .next("stratavore screen RUNNER shows whether it was; if not, send it without --request-id")),

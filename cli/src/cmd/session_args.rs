@@ -47,11 +47,12 @@ pub(crate) struct SessionArgs {
 }
 
 /// Adds a session to `spec` if the launch needs one, and uploads the user's agent settings and the `--from` directory. Returns
-/// the adapter.
+/// the adapter. The session's `home` is the name under which the settings are stored, and is empty if there are none.
 pub(crate) async fn prepare_session(app: &App, launch: &LaunchArgs, spec: &mut RunnerSpec) -> Result<Kind> {
     let (project, count, args) = (launch.project.as_str(), launch.count, &launch.session);
     let from = args.from.as_deref().map(tree::uploadable_directory).transpose()?;
     let has_tree = from.is_some() || matches!(args.workspace, Some(Workspace::Worktree | Workspace::Scratch));
+    // Whether the options ask for a session. Even if they do not, a command that is recognised as an agent gets one.
     let is_requested = has_tree || args.chat || args.agent.is_some_and(|kind| kind != Kind::Command);
     if !is_requested
         && (args.agent.is_some() || (!spec.command.is_empty() && recognise(&spec.command) == Kind::Command))
@@ -59,12 +60,13 @@ pub(crate) async fn prepare_session(app: &App, launch: &LaunchArgs, spec: &mut R
         return Ok(Kind::Command);
     }
     if let Some(from) = from.as_ref().filter(|_| !launch.dry_run) {
+        // Create the project if it is missing.
         new::ensure(app, project, from, count, args.agent).await?;
     }
     // A dry run does not create the project, so assume an empty one. Without `--from`, the launch itself reports a missing
     // project.
-    let would_be_made = || from.as_ref().map(|_| v1::Project::default());
-    let Some(defaults) = read::project_for_launch(app, project).await?.or_else(would_be_made) else {
+    let empty_project = || from.as_ref().map(|_| v1::Project::default());
+    let Some(defaults) = read::project_for_launch(app, project).await?.or_else(empty_project) else {
         return Ok(Kind::Command);
     };
     let kind = choose_adapter(args, &defaults, spec)?;
@@ -139,8 +141,8 @@ fn choose_adapter(args: &SessionArgs, project: &v1::Project, spec: &mut RunnerSp
     Ok(kind)
 }
 
-/// Returns the agent program that a host must have installed. It is empty if hosts do not report that program, or if the launch
-/// sets its own PATH.
+/// Returns the agent program that a host must have installed. The result is empty if the program is not one that hosts look
+/// for, or if the launch sets its own PATH.
 pub(crate) fn program(spec: &RunnerSpec) -> String {
     let is_known = |program: &&String| {
         PROGRAMS.contains(&program.as_str()) && !spec.env.iter().any(|var| var.name == "PATH")
@@ -150,10 +152,12 @@ pub(crate) fn program(spec: &RunnerSpec) -> String {
 
 /// Uploads the `--from` directory once. Returns the origin from which all sessions of this launch copy their files.
 async fn upload_initial_tree(app: &App, project: &str, from: PathBuf) -> Result<SessionOrigin> {
+    // A scope is a namespace in the store. The upload gets its own, with a journal of one checkpoint, as if it were a session.
     let scope = format!("{}{}", names::SEED, Uuid::now_v7());
-    let mark = tree::send(app, Trees { scope: &scope, project }, from, 0).await?;
+    let turn = 0;
+    let checkpoint = tree::send(app, Trees { scope: &scope, project }, from, turn).await?;
     let mut journal = Vec::new();
-    [Record::Begin(Box::default()), Record::Checkpoint(Box::new(mark))]
+    [Record::Begin(Box::default()), Record::Checkpoint(Box::new(checkpoint))]
         .iter()
         .for_each(|record| record.write(&mut journal));
     remote::put(&Store::new(app, "send the files"), &names::journal(&scope, 0), &journal).await?;

@@ -27,6 +27,7 @@ pub(crate) struct TokensArgs {
     until: Option<i64>,
 }
 
+/// Parses a date, which means its midnight in UTC, or any other form of a point in time.
 fn parse_day(text: &str) -> std::result::Result<i64, String> {
     let time = value::point_in_time(&format!("{text}T00:00Z")).or_else(|_| value::point_in_time(text));
     time.map_err(|_| "write it like 2026-01-31, or 7d (ago)".into())
@@ -38,8 +39,8 @@ pub(crate) async fn run(app: &App, args: TokensArgs) -> Result<ExitCode> {
         since_unix_ms: value::unix_ms(args.since),
         until_unix_ms: args.until.map(|until| value::unix_ms(Some(until))),
     };
-    let call = async |channel| client::budgets(channel).get_bill(request.clone()).await;
-    let bill = app.client()?.read("read the bill", call).await?;
+    let get_bill = async |channel| client::budgets(channel).get_bill(request.clone()).await;
+    let bill = app.client()?.read("read the bill", get_bill).await?;
     if app.globals.wants_csv() {
         view::print(&view::spending::csv(&request.by, &bill.lines))?;
     } else {

@@ -23,17 +23,20 @@ const CHUNK_BYTES: u64 = 256 * 1024;
 #[derive(Debug)]
 pub(crate) struct Tails(Vec<Tail>);
 
+/// Follows one log file.
 #[derive(Debug)]
 struct Tail {
+    /// The name of the process that writes the log.
     name: String,
     path: PathBuf,
+    /// How many bytes of the file have been read.
     offset: u64,
     /// The beginning of a line that is not complete yet.
     partial_line: Vec<u8>,
 }
 
 impl Tails {
-    /// Begins at the current end of each log.
+    /// Begins at the current end of each log. `record` lists the processes of the local cluster.
     pub(crate) fn new(record: &Record) -> Self {
         let tail = |name: &str, path: &PathBuf| Tail {
             name: name.to_owned(),
@@ -63,6 +66,7 @@ impl Tails {
 }
 
 impl Tail {
+    /// Returns the lines that were completed since the last call.
     fn lines(&mut self) -> Vec<String> {
         // If the log is missing or unreadable, the next poll tries again.
         self.read().unwrap_or(0);
@@ -72,6 +76,7 @@ impl Tail {
         String::from_utf8_lossy(&complete).lines().map(str::to_owned).collect()
     }
 
+    /// Appends new bytes of the file to `partial_line`, and returns their number.
     fn read(&mut self) -> std::io::Result<usize> {
         let mut file = File::open(&self.path)?;
         if file.metadata()?.len() < self.offset {
@@ -79,9 +84,9 @@ impl Tail {
             self.offset = 0;
         }
         file.seek(SeekFrom::Start(self.offset))?;
-        let read = file.take(CHUNK_BYTES).read_to_end(&mut self.partial_line)?;
-        self.offset += read as u64;
-        Ok(read)
+        let read_bytes = file.take(CHUNK_BYTES).read_to_end(&mut self.partial_line)?;
+        self.offset += read_bytes as u64;
+        Ok(read_bytes)
     }
 }
 

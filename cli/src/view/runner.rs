@@ -29,10 +29,12 @@ pub(crate) struct RunnerJson {
     host: Option<String>,
     pid: Option<u32>,
     command: Vec<String>,
+    /// What the runner does when its host loses contact with the cluster: `stop` or `keep`.
     on_disconnect: &'static str,
     /// How long the runner keeps running after its host has lost contact. It is null with `--on-disconnect keep`, which has no
     /// limit.
     hold_ms: Option<u64>,
+    /// The restart policy.
     restart: &'static str,
     /// The number of all restarts: by a user, by the restart policy, or after the loss of a host.
     restarts: u32,
@@ -45,13 +47,15 @@ pub(crate) struct RunnerJson {
     created_at: Option<String>,
     started_at: Option<String>,
     ended_at: Option<String>,
+    /// Why the runner is in its state.
     reason: Option<String>,
     /// How the command exited before the policy last restarted it.
     last_exit: Option<ExitJson>,
     exit: Option<ExitJson>,
-    /// The id of the coding-agent session that the runner belongs to, if any. `activity` says what that agent is doing.
+    /// The id of the coding-agent session that the runner belongs to, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     session: Option<String>,
+    /// What the session's coding agent is doing.
     #[serde(skip_serializing_if = "Option::is_none")]
     activity: Option<String>,
     /// "user" if the runner has a separate Unix account. The field is omitted for the default isolation.
@@ -139,6 +143,7 @@ pub(crate) fn table(runners: &[v1::Runner], verbose: bool) -> Table {
         headers.extend(["EPOCH", "PID", "RESTARTS", "BY"]);
     }
     headers.extend(["REASON", "COMMAND"]);
+    // A "complete" table truncates and drops nothing. Otherwise the optional columns are dropped in a narrow terminal.
     let mut table = Table::new(&headers).complete(verbose).optional_columns(&["ID", "PROJECT"]);
     for runner in runners {
         let state = runner.state();
@@ -228,6 +233,7 @@ pub(crate) fn next_start(runner: &v1::Runner) -> String {
     format!("{how}; {} in {left}", restart_count_text(runner))
 }
 
+/// How the command exited in the previous start.
 fn last_exit(runner: &v1::Runner) -> Option<&v1::Exit> {
     runner.last_start.as_ref().and_then(|last| last.exit.as_ref())
 }

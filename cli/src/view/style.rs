@@ -1,4 +1,4 @@
-//! The colours of the output. The code that writes the text removes them if the output is not a terminal, or if NO_COLOR is set.
+//! The colours of the output. They are always added here, and removed on printing if the output is not a terminal or NO_COLOR is set.
 
 use anstyle::{AnsiColor, Style};
 use stratavore_proto::v1::RunnerState;

@@ -1,4 +1,5 @@
-//! Prints join tokens and API tokens as a table or as JSON. A token's secret is shown only once, when the token is created.
+//! Prints join tokens and API tokens as a table or as JSON. A join token admits one node, host or user to the cluster.
+//! A token's secret is shown only once, when the token is created.
 
 use std::collections::BTreeMap;
 
@@ -17,6 +18,7 @@ use crate::errors::Result;
 #[derive(Debug, Serialize)]
 pub(crate) struct TokenJson {
     id: String,
+    /// What the token admits: `node`, `host`, `user` or `api`.
     role: &'static str,
     state: String,
     created_at: Option<String>,
@@ -24,10 +26,13 @@ pub(crate) struct TokenJson {
     created_by: Option<String>,
     used_by: Option<String>,
     labels: BTreeMap<String, String>,
+    /// The permissions of the user that the token admits.
     #[serde(skip_serializing_if = "Option::is_none")]
     roles: Option<RolesJson>,
+    /// The token itself, with its secret.
     #[serde(skip_serializing_if = "Option::is_none")]
     token: Option<String>,
+    /// The command that joins the cluster with this token.
     #[serde(skip_serializing_if = "Option::is_none")]
     join: Option<String>,
 }

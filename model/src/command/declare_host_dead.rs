@@ -1,8 +1,8 @@
 //! The replicated command `DeclareHostDead`, behind `stratavore hosts declare-dead`: an operator declares that nothing runs on an
 //! unresponsive host (rule P30 in docs/protocol.md).
 //!
-//! An epoch is one start of a runner. A host epoch is the period from a host's admission until it reboots or is fenced. To cover an epoch
-//! is to record it as dead: the host is not admitted again while it reports that epoch as running.
+//! An epoch is one start of a runner. A host epoch is the period from a host's admission until it reboots or its runners are declared dead.
+//! To cover a runner's epoch is to record it as dead: the host is not admitted again while it reports that epoch as running.
 
 use serde::Serialize;
 
@@ -23,8 +23,8 @@ use crate::tx::Tx;
 pub struct DeclareHostDead {
     /// Name or id.
     pub host: String,
-    /// The log position of the state that the operator saw; runners placed later make the command fail. `None` skips this check. It is left
-    /// out of the request's hash, so that repeating the request after another look counts as a retry (rule P25).
+    /// The log position of the state that the operator saw; runners placed later make the command fail. `None` skips this check. The field
+    /// is left out of the request's hash, so that a repetition counts as a retry even if the operator has seen newer state (rule P25).
     #[serde(skip)]
     pub seen: Option<Epoch>,
 }
@@ -52,8 +52,10 @@ impl CommandHandler for DeclareHostDead {
         let runners: Vec<_> = tx.state().runners_on(id).cloned().collect();
         check_not_placed_since(self.seen, &runners)?;
         tx.host_event(EventKind::HostDeclaredDead, &host, "");
-        let covered = runners.iter().filter_map(|r| Some(Covered { runner: r.id, epoch: r.epoch? }));
+        let covered =
+            runners.iter().filter_map(|runner| Some(Covered { runner: runner.id, epoch: runner.epoch? }));
         let covered: Vec<_> = covered.collect();
+        // The cluster also stops waiting for the host's list of runners (`unlisted`) and for the confirmation of a reboot.
         end_host_epoch(tx, HostRecord { unlisted: false, rebooted: None, ..host }, &covered);
         for runner in runners {
             tx.runner_event(EventKind::RunnerDeclaredDead, &runner, "");
@@ -71,6 +73,7 @@ mod tests {
     use crate::lab::Lab;
     use crate::{Command, Reply, RunnerState};
 
+    /// Declares the host named "a" dead.
     fn declare(lab: &mut Lab) -> Result<Reply, Rejected> {
         lab.user(Command::DeclareHostDead(DeclareHostDead { host: "a".into(), seen: None }))
     }
@@ -80,6 +83,7 @@ mod tests {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
         let (a, b) = lab.two_hosts(4);
+        // `Keep` and `Stop` say what a runner does when its host loses contact. `true` makes it a running one.
         let (kept, epoch) = lab.placed(a, Keep, true);
         let (stopped, _) = lab.placed(a, Stop, true);
         assert_eq!(declare(&mut lab).unwrap_err().code, Code::HostReachable);

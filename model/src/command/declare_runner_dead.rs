@@ -21,8 +21,8 @@ use crate::tx::Tx;
 pub struct DeclareRunnerDead {
     /// Id, unique id prefix or name.
     pub runner: String,
-    /// The log position of the state that the operator saw; a later placement makes the command fail. `None` skips this check. It is left
-    /// out of the request's hash, so that repeating the request after another look counts as a retry (rule P25).
+    /// The log position of the state that the operator saw; a later placement makes the command fail. `None` skips this check. The field
+    /// is left out of the request's hash, so that a repetition counts as a retry even if the operator has seen newer state (rule P25).
     #[serde(skip)]
     pub seen: Option<Epoch>,
 }
@@ -70,7 +70,7 @@ fn check_lost_or_unsettled(runner: &RunnerRecord) -> Result<(), Rejected> {
 }
 
 /// Refuses if a runner was placed after the operator looked. A declaration can arrive late, for example when it is retried across an
-/// election (rule P2).
+/// election (rule P2). An epoch is the log position of its placement, so it can be compared with `seen`.
 pub(super) fn check_not_placed_since<'a>(
     seen: Option<Epoch>,
     runners: impl IntoIterator<Item = &'a RunnerRecord>,
@@ -101,20 +101,22 @@ mod tests {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
         let (a, _) = lab.two_hosts(4);
+        // `Keep` and `Stop` say what a runner does when its host loses contact. `true` makes it a running one.
         let (kept, epoch) = lab.placed(a, Keep, true);
         let (stopped, _) = lab.placed(a, Stop, true);
         assert_eq!(declare(&mut lab, kept).unwrap_err().code, Code::HostReachable);
         lab.unreachable(a).unwrap();
         declare(&mut lab, kept).unwrap();
         let record = lab.state.runner(kept).unwrap();
-        let shown = (record.state, record.reason.as_str(), record.settled);
-        assert_eq!(shown, (RunnerState::Failed, "declared_dead", true));
+        let outcome = (record.state, record.reason.as_str(), record.settled);
+        assert_eq!(outcome, (RunnerState::Failed, "declared_dead", true));
         declare(&mut lab, stopped).unwrap();
         assert_eq!(lab.state.runner(stopped).unwrap().state, RunnerState::Pending);
         assert_eq!(declare(&mut lab, kept).unwrap_err().code, Code::RunnerEnded);
         assert_eq!(declare(&mut lab, stopped).unwrap_err().code, Code::RunnerEnded);
-        let mut audited = lab.changes.events().iter().filter(|e| e.kind == EventKind::RunnerDeclaredDead);
-        let first = audited.next().unwrap();
+        let mut declarations =
+            lab.changes.events().iter().filter(|event| event.kind == EventKind::RunnerDeclaredDead);
+        let first = declarations.next().unwrap();
         assert_eq!((first.actor.clone(), first.epoch), (admin(), Some(epoch)));
     }
 
@@ -125,7 +127,8 @@ mod tests {
         let (a, _) = lab.two_hosts(4);
         let (kept, _) = lab.placed(a, Keep, true);
         lab.unreachable(a).unwrap();
-        lab.kill(&[kept], true).unwrap();
+        let force = true;
+        lab.kill(&[kept], force).unwrap();
         assert_eq!(lab.restart(kept).unwrap_err().code, Code::RunnerUnsettled);
         declare(&mut lab, kept).unwrap();
         lab.restart(kept).unwrap();
@@ -138,10 +141,10 @@ mod tests {
         let (a, _) = lab.two_hosts(4);
         let (kept, _) = lab.placed(a, Keep, true);
         lab.unreachable(a).unwrap();
-        let request = lab.v7(0);
+        let request_id = lab.v7(0);
         let command = Command::DeclareRunnerDead(DeclareRunnerDead { runner: kept.to_string(), seen: None });
-        let first = lab.apply(admin(), Some(request), command.clone()).reply;
-        assert_eq!(lab.apply(admin(), Some(request), command).reply, first);
+        let first = lab.apply(admin(), Some(request_id), command.clone()).reply;
+        assert_eq!(lab.apply(admin(), Some(request_id), command).reply, first);
         assert_eq!(first, crate::Reply::Stopping { runners: vec![kept] });
     }
 }

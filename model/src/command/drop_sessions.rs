@@ -11,9 +11,10 @@ use crate::state::State;
 use crate::time::DAY_MS;
 use crate::tx::Tx;
 
+/// How long a session must have been unused before its row is removed.
 const UNUSED_MS: u64 = 30 * DAY_MS;
 
-/// The leader proposes this command.
+/// The leader proposes this command. Each listed session is checked again, and skipped if it does not qualify.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DropSessions {
     /// Sessions whose deletion the store has accepted.
@@ -23,10 +24,12 @@ pub struct DropSessions {
 }
 
 impl DropSessions {
-    /// Whether the session has had no runner for thirty days, and its row can be rebuilt from the store.
+    /// Whether the session has had no runner for thirty days, and its row can be rebuilt from the store. That is not possible while
+    /// the session still has to be copied from its origin, which is another session or an upload.
     #[must_use]
     pub fn is_long_unused(session: &SessionRecord, state: &State) -> bool {
         !session.deleted
+            // `age` is a point in time: the cluster's clock for deleting old data.
             && session.active_at < state.clock().age.minus(UNUSED_MS)
             && session.owner(state).is_none()
             && session.awaited_origin().is_none()
@@ -42,9 +45,9 @@ impl CommandHandler for DropSessions {
         let state = tx.state();
         let row = |id: &Uuid| state.session(*id);
         let deleted = self.deleted.iter().filter_map(row).filter(|session| session.deleted);
-        let rested =
+        let unused =
             self.rested.iter().filter_map(row).filter(|session| Self::is_long_unused(session, state));
-        let gone: Vec<Uuid> = deleted.chain(rested).map(|session| session.id).collect();
+        let gone: Vec<Uuid> = deleted.chain(unused).map(|session| session.id).collect();
         gone.into_iter().for_each(|id| tx.remove(RowKey::Session(id)));
         Ok(Success::done(Reply::Done))
     }

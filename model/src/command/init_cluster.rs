@@ -19,17 +19,21 @@ use crate::tx::Tx;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InitCluster {
     pub cluster: ClusterId,
+    /// A random value for the first incarnation. An incarnation is a number that each restore or forced recovery raises, and the nonce
+    /// tells two clusters with the same number apart.
     pub nonce: [u8; 16],
+    /// The timing of the hosts' leases.
     pub lease: LeaseSettings,
     pub ca_cert_der: Vec<u8>,
     pub ca_key_der: SecretBytes,
     pub node: NodeId,
     pub node_addresses: NodeAddresses,
     pub node_spki: SpkiHash,
+    /// The release of the program that the first node runs.
     pub node_version: String,
-    /// The cluster version to begin with, which determines what entries do (rule P22 in docs/protocol.md). The next field is the newest
-    /// version that the first node supports.
+    /// The cluster version to begin with, which determines what entries do (rule P22 in docs/protocol.md).
     pub version: u32,
+    /// The newest cluster version that the first node supports.
     pub node_max_version: u32,
     pub admin: UserName,
     pub admin_spki: SpkiHash,
@@ -47,6 +51,7 @@ impl CommandHandler for InitCluster {
         if self.node_spki == self.admin_spki {
             return Err(key_in_use("admin_spki"));
         }
+        // The first node must support the cluster version. A version of 0 counts as 1.
         check_new_enough(self.version.max(1), self.node_max_version)?;
         let now = tx.now();
         tx.put(Row::Cluster(Arc::new(ClusterRecord {
@@ -94,7 +99,7 @@ impl CommandHandler for InitCluster {
     }
 }
 
-/// Registers a key that is not yet in use.
+/// Registers a key for `identity`, and refuses one that is already in use. `token` is the join token that was redeemed for it, if any.
 pub(crate) fn register(
     tx: &mut Tx<'_>,
     spki: SpkiHash,
@@ -126,6 +131,7 @@ mod tests {
         assert_eq!(lab.state.incarnation(), 1);
         assert_eq!(lab.state.nodes().count(), 1);
         let admin = Actor::User("admin".parse().unwrap());
+        // In the test cluster, the admin's key is `[2; 32]` and the node's is `[1; 32]`.
         assert_eq!(query::admission(&lab.state, &[2; 32], &admin), query::Admission::Admitted);
         assert_eq!(query::admission(&lab.state, &[1; 32], &admin), query::Admission::Unknown);
         assert_eq!(lab.events_of(EventKind::ClusterInitialized), 1);

@@ -11,8 +11,8 @@ use crate::lease::update_sole_host_lease;
 use crate::reply::{Rejected, Reply};
 use crate::tx::Tx;
 
-/// Records the host without admitting it. The host may still run runners, so those from before the restore are not placed until it has
-/// joined again and sent its list of runners.
+/// Records the host without admitting it. The host may still be running runners from before the restore. So no such runner is placed
+/// until the host has joined again and sent its list of runners.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NoteForgotten {
     /// The host's id, from its certificate.
@@ -26,7 +26,7 @@ impl CommandHandler for NoteForgotten {
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        // The proposing node may have lagged behind, and the host may be known after all.
+        // The proposing node may have lagged behind, so check again that the host is unknown and that another one may be recorded.
         if !tx.state().has_forgotten(self.host, &self.spki) {
             return Ok(Success::done(Reply::Done));
         }
@@ -34,7 +34,9 @@ impl CommandHandler for NoteForgotten {
         let ttl_ms = tx.state().cluster().map_or(0, |cluster| cluster.lease.ttl_ms);
         let host = HostRecord::new(self.host, name, self.spki, ttl_ms, tx.now());
         tx.host_event(EventKind::SystemAlert, &host, "this host joined in history that is lost");
+        // `unlisted` means that the cluster waits for the host's list of runners.
         tx.put_host(HostRecord { unlisted: true, ..host });
+        // A cluster's only host needs no lease deadlines, and this may be the second host (rule P13).
         update_sole_host_lease(tx);
         Ok(Success::done(Reply::Host(self.host)))
     }
@@ -64,7 +66,8 @@ mod tests {
 
     const KEY: SpkiHash = [90; 32];
 
-    fn raise(lab: &mut Lab) {
+    /// Raises the incarnation, as a restore from a backup does.
+    fn simulate_restore(lab: &mut Lab) {
         let raise = RaiseIncarnation { n: 2, nonce: [9; 16], reason: "restore".into() };
         lab.system(Command::RaiseIncarnation(raise)).unwrap();
     }
@@ -73,16 +76,16 @@ mod tests {
         lab.as_node(Command::NoteForgotten(NoteForgotten { host, spki }))
     }
 
-    /// A restored cluster with a pending runner, one known host that has sent its list, and one forgotten host.
+    /// A restored cluster with a known host that has sent its list, a forgotten host, and a pending runner, returned in that order.
     fn restored() -> (Lab, HostId, HostId, RunnerId) {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
         let known = lab.host("a", 4);
-        let waiting = lab.launch_command("web", 1);
-        let runner = waiting.ids[0];
-        let spec = crate::RunnerSpec { on_disconnect: OnDisconnect::Stop, ..waiting.spec.clone() };
-        lab.user(Command::Launch(crate::command::Launch { spec, ..waiting })).unwrap();
-        raise(&mut lab);
+        let launch = lab.launch_command("web", 1);
+        let runner = launch.ids[0];
+        let spec = crate::RunnerSpec { on_disconnect: OnDisconnect::Stop, ..launch.spec.clone() };
+        lab.user(Command::Launch(crate::command::Launch { spec, ..launch })).unwrap();
+        simulate_restore(&mut lab);
         lab.connect(known, "boot-a", 2, vec![]);
         let forgotten = lab.fresh_host_id();
         note(&mut lab, forgotten, KEY).unwrap();
@@ -110,7 +113,8 @@ mod tests {
             (record.host, record.epoch, record.state),
             (Some(host), Some(epoch), RunnerState::Running)
         );
-        // The host may have been the only one, whose runners have no deadlines, so it cannot be fenced until it confirms them (rule P13).
+        // The host may have been the cluster's only one, and then its runners have no deadlines. So it cannot be fenced (have its runners
+        // declared dead) until it confirms that they have deadlines (rule P13).
         assert_eq!(lab.fence(host, HOLD_WAITED, &[runner]).unwrap_err().code, Code::LeaseUnbounded);
         lab.lease_bounded(host).unwrap();
         lab.fence(host, HOLD_WAITED, &[runner]).unwrap();
@@ -147,7 +151,7 @@ mod tests {
         let (unknown_host, removed) = (lab.fresh_host_id(), lab.fresh_host_id());
         note(&mut lab, unknown_host, KEY).unwrap();
         assert_eq!(lab.state.hosts().len(), 1, "nothing was lost");
-        raise(&mut lab);
+        simulate_restore(&mut lab);
         lab.system(Command::CutKeys(CutKeys { keys: vec![([92; 32], Actor::Host(removed))] })).unwrap();
         for (host, spki) in [(known, spki), (known, KEY), (unknown_host, spki), (removed, [92; 32])] {
             note(&mut lab, host, spki).unwrap();
@@ -165,7 +169,7 @@ mod tests {
     #[test]
     fn p22_the_command_needs_version_6() {
         let mut lab = founded_at(VERSION_6 - 1);
-        raise(&mut lab);
+        simulate_restore(&mut lab);
         let host = lab.fresh_host_id();
         assert_eq!(note(&mut lab, host, KEY).unwrap_err().code, Code::NotFinalized);
         assert!(!lab.state.has_forgotten(host, &KEY));

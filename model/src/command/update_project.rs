@@ -13,19 +13,24 @@ use crate::reply::Rejected;
 use crate::spending;
 use crate::tx::Tx;
 
-/// Changes the defaults of later launches. Runners and sessions keep what they were launched with.
+/// Changes the defaults of later launches. Runners and sessions keep what they were launched with. A field that is `None`
+/// leaves its setting unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct UpdateProject {
     pub project: ProjectName,
+    /// The project's directory on the hosts.
     pub path: Option<String>,
     /// Whether to set `command` and `agent`. An empty command cannot mean "unchanged", because it means the host's shell.
     pub sets_command: bool,
     pub command: Vec<String>,
+    /// The name of the adapter, which is the code that drives the coding agent. If empty, it is inferred from the command.
     pub agent: String,
+    /// The project's share of a fully used cluster, relative to other projects.
     pub weight: Option<u32>,
-    /// Empty: clears the time zone.
+    /// The default time zone of the project's budgets and schedules. An empty string clears it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub time_zone: Option<String>,
+    /// Whether the project's runners get a separate Unix account.
     pub isolation: Option<crate::Isolation>,
 }
 

@@ -77,15 +77,16 @@ pub enum Condition {
     Label(String, Option<String>),
     /// `host:NAME`.
     Host(String),
-    /// `feature:WORD`.
+    /// `feature:WORD`: the host's agent advertises that feature.
     Feature(String),
-    /// `parse_program:NAME` or `parse_program:NAME>=2.1`. Only as many parts of the version are compared as the condition gives.
+    /// `program:NAME` or `program:NAME>=2.1`. Only as many parts of the version are compared as the condition gives.
     Program(String, Option<(Comparison, Vec<u32>)>),
     /// `group:NAME`: a runner of that group is on the host.
     Group(Group),
 }
 
 impl Condition {
+    /// Whether the condition is true of `host`. `load` describes the runners on that host.
     #[must_use]
     pub fn holds(&self, host: &HostRecord, load: &HostLoad) -> bool {
         match self {
@@ -96,6 +97,7 @@ impl Condition {
             Self::Feature(feature) => host.features.contains(feature),
             Self::Program(name, None) => host.has_program(name),
             Self::Program(name, Some((comparison, wanted))) => host.version_of(name).is_some_and(|actual| {
+                // Missing or non-numeric parts of the host's version count as 0.
                 let parts =
                     actual.split('.').map(|part| part.parse().unwrap_or(0)).chain(std::iter::repeat(0_u32));
                 comparison.accepts(parts.take(wanted.len()).cmp(wanted.iter().copied()))
@@ -115,7 +117,7 @@ impl Condition {
 }
 
 impl HostRecord {
-    /// The text after `parse_program:NAME` in each of the host's features: empty for the feature that names the program, and `=VERSION` for
+    /// The text after `program:NAME` in each of the host's features: empty for the feature that names the program, and `=VERSION` for
     /// the one that gives its version.
     fn program_suffixes<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         self.features
@@ -128,6 +130,7 @@ impl HostRecord {
         self.program_suffixes(name).any(str::is_empty)
     }
 
+    /// The version of the program `name` on this host, if the host reports one.
     #[must_use]
     pub fn version_of<'a>(&'a self, name: &'a str) -> Option<&'a str> {
         self.program_suffixes(name).find_map(|rest| rest.strip_prefix('='))
@@ -144,8 +147,9 @@ fn parse_name(text: &str) -> Result<String, BadCondition> {
 
 fn parse_program(text: &str) -> Result<Condition, BadCondition> {
     let (name, rest) = text.split_at(text.find(['<', '>', '=']).unwrap_or(text.len()));
-    let comparison_and_version =
-        Comparison::ALL.into_iter().find_map(|one| Some((one, rest.strip_prefix(one.operator())?)));
+    let comparison_and_version = Comparison::ALL
+        .into_iter()
+        .find_map(|comparison| Some((comparison, rest.strip_prefix(comparison.operator())?)));
     let version = comparison_and_version.map(|(comparison, version)| {
         let parts: Result<_, _> = parse_name(version.trim())?.split('.').map(str::parse).collect();
         Ok((comparison, parts.map_err(|_| BadCondition)?))
@@ -160,6 +164,7 @@ impl FromStr for Condition {
         match (text.split_once(':'), text.split_once('=')) {
             (Some(("host", name)), _) => parse_name(name).map(Self::Host),
             (Some(("feature", feature)), _) => {
+                // A feature may contain colons, which a name may not. They are replaced for the check only.
                 parse_name(&feature.replace(':', "-")).map(|_| Self::Feature(feature.into()))
             }
             (Some(("program", text)), _) => parse_program(text),

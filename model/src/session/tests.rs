@@ -1,6 +1,7 @@
 //! Tests of sessions and secrets. `Lab` is an in-memory cluster. A session's owner is the runner that currently runs it. An epoch is one
-//! start of a runner. A resume point (the joint) is where an epoch continues the conversation. A fence is the leader's declaration that
-//! runners on a silent host are dead, so that they may start elsewhere; it is said to cover those runners.
+//! start of a runner. A resume point is the place in the conversation from which an epoch continues. A fence is the leader's declaration
+//! that runners on a silent host are dead, so that they may start elsewhere. A test's prefix, such as `s1`, names a rule in
+//! docs/protocol.md.
 
 use super::*;
 use crate::command::{
@@ -11,8 +12,10 @@ use crate::lab::{Lab, admin};
 use crate::runner::OnDisconnect;
 use crate::{SecretBytes, secret};
 
+/// The host feature that the sessions of these tests need.
 const NEEDS: &str = "program:claude";
 
+/// Adds a host that has the sessions' program.
 fn host(lab: &mut Lab, name: &str) -> HostId {
     let host = lab.host(name, 10);
     lab.as_host(host, Command::NotePrograms(NotePrograms { host, features: vec![NEEDS.into()] })).unwrap();
@@ -27,6 +30,7 @@ fn two_host_cluster() -> (Lab, HostId, HostId) {
     (lab, a, b)
 }
 
+/// Launches a new session, or resumes the given one. Returns the runner and the session's id.
 fn launch(lab: &mut Lab, resumed: Option<Uuid>) -> Result<(RunnerId, Uuid), Rejected> {
     let mut launch = lab.launch_command("web", 1);
     let wanted = SessionSpec {
@@ -41,12 +45,14 @@ fn launch(lab: &mut Lab, resumed: Option<Uuid>) -> Result<(RunnerId, Uuid), Reje
     Ok((runner, of_runner(&lab.state, lab.state.runner(runner).unwrap()).unwrap().id))
 }
 
+/// Makes `host` unreachable, and fences `runner` on it after a wait that is longer than any lease.
 fn fail_host(lab: &mut Lab, host: HostId, runner: RunnerId) {
     lab.unreachable(host).unwrap();
     lab.fence(host, 1_000_000, &[runner]).unwrap();
 }
 
-fn join(lab: &mut Lab, session: Uuid, epoch: Epoch, offset: u64) -> Result<(), Rejected> {
+/// Proposes `offset` as the resume point of `epoch`.
+fn set_resume_point(lab: &mut Lab, session: Uuid, epoch: Epoch, offset: u64) -> Result<(), Rejected> {
     lab.as_node(Command::JoinSession(JoinSession { session, epoch, after: Some(Point { epoch: 0, offset }) }))
         .map(drop)
 }
@@ -62,7 +68,8 @@ fn s1_a_session_has_one_owner_until_nothing_of_it_is_left() {
     assert_eq!(refusal(&mut lab).code, Code::SessionOwned, "between the fence and the next placement");
     lab.assign(first, b).unwrap();
     lab.unreachable(b).unwrap();
-    lab.kill(&[first], true).unwrap();
+    let force = true;
+    lab.kill(&[first], force).unwrap();
     let next = refusal(&mut lab).next;
     assert!(
         ["wait", "fork", "declare-dead"].iter().all(|way| next.contains(way)),
@@ -85,9 +92,9 @@ fn s2_the_first_resume_point_of_an_epoch_counts_and_an_older_epoch_changes_nothi
     let old = lab.assign(runner, a).unwrap();
     fail_host(&mut lab, a, runner);
     let new = lab.assign(runner, b).unwrap();
-    join(&mut lab, session, new, 100).unwrap();
-    join(&mut lab, session, new, 200).unwrap();
-    assert_eq!(join(&mut lab, session, old, 300).unwrap_err().code, Code::Fenced);
+    set_resume_point(&mut lab, session, new, 100).unwrap();
+    set_resume_point(&mut lab, session, new, 200).unwrap();
+    assert_eq!(set_resume_point(&mut lab, session, old, 300).unwrap_err().code, Code::Fenced);
     for (host, epoch, turns) in [(b, new, 1), (a, old, 7), (a, new, 8)] {
         let notes = vec![SessionNote {
             session,
@@ -110,22 +117,22 @@ fn s3_a_deletion_stays_in_the_state_until_the_store_has_it() {
     let delete = Command::DeleteSession(DeleteSession { session });
     assert_eq!(lab.user(delete.clone()).unwrap_err().code, Code::SessionOwned);
     lab.kill(&[runner], false).unwrap();
-    let drop = Command::DropSessions(DropSessions { deleted: vec![session], rested: vec![session] });
-    lab.system(drop.clone()).unwrap();
+    let drop_row = Command::DropSessions(DropSessions { deleted: vec![session], rested: vec![session] });
+    lab.system(drop_row.clone()).unwrap();
     lab.user(delete).expect("neither deleted nor old, so it is still there");
     assert!(lab.state.session(session).unwrap().deleted);
     assert_eq!(launch(&mut lab, Some(session)).unwrap_err().code, Code::SessionNotFound);
-    lab.system(drop).unwrap();
+    lab.system(drop_row).unwrap();
     assert!(lab.state.session(session).is_none());
 }
 
 #[test]
 fn a_session_is_not_resumed_after_three_hosts_died_under_it_in_an_hour() {
-    for (between_ms, state) in [(60_000, "failed"), (40 * 60_000, "pending")] {
+    for (failure_interval_ms, state) in [(60_000, "failed"), (40 * 60_000, "pending")] {
         let (mut lab, a, b) = two_host_cluster();
         let (runner, session) = launch(&mut lab, None).unwrap();
         for host in [a, b, host(&mut lab, "c")] {
-            lab.pass(between_ms);
+            lab.pass(failure_interval_ms);
             lab.assign(runner, host).unwrap();
             fail_host(&mut lab, host, runner);
         }
@@ -140,6 +147,7 @@ fn a_second_session_in_a_directory_gets_a_worktree_and_a_host_needs_the_program(
     let workspaces =
         both.map(|(_, id)| lab.state.session(id).unwrap().spec.session.as_ref().unwrap().workspace);
     assert_eq!(workspaces, [Workspace::Auto, Workspace::Worktree]);
+    // The host "bare" lacks the program.
     let ((runner, session), bare) = (both[0], lab.host("bare", 10));
     assert!(lab.assign(runner, bare).is_err());
     lab.assign(runner, a).unwrap();
@@ -163,11 +171,11 @@ fn a_secret_reaches_only_its_person_or_project_and_appears_in_no_event() {
         assert!(!format!("{outcome:?}").contains("-value"), "{outcome:?}");
     }
     let other_user = Actor::User("admin2".parse().unwrap());
-    let of = |person: &Actor, project| {
+    let values = |person: &Actor, project| {
         secret::variables(&lab.state, person, project).into_values().collect::<String>()
     };
     assert_eq!(
-        [of(&admin(), &web), of(&other_user, &web), of(&other_user, &other)],
+        [values(&admin(), &web), values(&other_user, &web), values(&other_user, &other)],
         ["own-value", "shared-value", ""]
     );
 }

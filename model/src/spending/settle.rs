@@ -22,13 +22,16 @@ use crate::time::{DAY_MS, Millis};
 /// A grant covers its request plus the budget's free remainder divided by this number. That is enough to keep working through an outage,
 /// and leaves most for other sessions.
 const GRANT_DIVISOR: u64 = 16;
+/// The most totals that a meter stores. A meter that is full gets no further grants.
 const READINGS_MAX: usize = 1024;
+/// The most rate limits that are taken from one report, and the most windows from one limit.
 const LIMITS_MAX: usize = 32;
 const NAME_BYTES_MAX: usize = 128;
 
 /// A ledger's running total for one model and account.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Total {
+    /// The ledger, the model and account (the *item*), and the usage so far.
     pub reading: Reading,
     /// Age of its newest request. An age rather than a time, since the host's clock may be wrong.
     pub age_ms: u64,
@@ -52,14 +55,17 @@ pub struct UsageReport {
     pub epoch: Epoch,
     /// The session's project. It is used only if the cluster does not know the session, after a restore from a backup.
     pub project: String,
+    /// The session's account at the model provider.
     pub account: String,
     pub totals: Vec<Total>,
     /// Whether the program bypasses the proxy. Its totals are then read from its transcript after each turn, and its requests cannot be
     /// held back.
     pub unproxied: bool,
+    /// Set if the host wants new grants.
     pub ask: Option<GrantRequest>,
+    /// The rate limits that the model provider has reported to the host.
     pub limits: Vec<Limit>,
-    /// The program has ended, and so have its requests.
+    /// Whether the program and all its requests have ended.
     pub closed: bool,
 }
 
@@ -74,6 +80,7 @@ impl UsageReport {
 /// The changes that the `ChargeUsage` command must make for one report.
 #[derive(Debug, Default)]
 pub(crate) struct Effects {
+    /// The rows to write.
     pub(crate) rows: Vec<Spending>,
     /// The events to emit, each with the scope of its budget (such as `project:NAME`) and its reason.
     pub(crate) events: Vec<(String, EventKind, String)>,
@@ -83,57 +90,68 @@ pub(crate) struct Effects {
     pub(crate) park: Option<(RunnerId, String, Cost)>,
 }
 
+/// Working copies of the rows that one report changes.
 struct Settlement<'a> {
     state: &'a State,
     now: Millis,
     meter: Meter,
+    /// The budgets that the session spends.
     budgets: Vec<Budget>,
+    /// The additions to the bill, by the key of their line.
     charges: BTreeMap<String, Charge>,
     effects: Effects,
 }
 
+/// Computes the effects of a report from `host`. There are none if the epoch belongs to another host.
 pub(crate) fn settle(state: &State, now: Millis, host: HostId, report: &UsageReport) -> Effects {
-    let before = meter(state, report.session, report.epoch);
-    let found = before.cloned().or_else(|| new_meter(state, host, report));
+    let stored_meter = meter(state, report.session, report.epoch);
+    let found = stored_meter.cloned().or_else(|| new_meter(state, host, report));
     let Some(meter) = found.filter(|meter| meter.host == host) else { return Effects::default() };
     let budgets = meter.budgets(state).into_iter().cloned().collect();
     let mut settlement =
         Settlement { state, now, meter, budgets, charges: BTreeMap::new(), effects: Effects::default() };
     for total in &report.totals {
         let (item, increase) = settlement.record_total(&total.reading);
-        if increase != Usage::default() && (before.is_some() || total.age_ms < REPLAY_MS) {
+        // An old total without a stored meter may have been charged under a meter that was deleted since.
+        if increase != Usage::default() && (stored_meter.is_some() || total.age_ms < REPLAY_MS) {
             settlement.charge(item, increase, now.minus(total.age_ms.min(REPLAY_MS)), report.unproxied);
         }
     }
     settlement.meter.closed |= report.closed;
     if settlement.meter.closed {
+        // An empty request only returns the grants.
         settlement.grant(GrantRequest::default());
     } else if let Some(ask) = report.ask.filter(|ask| ask.revision == settlement.meter.revision) {
         settlement.grant(ask);
     }
     let Settlement { meter, budgets, charges, mut effects, .. } = settlement;
-    if before != Some(&meter) {
+    if stored_meter != Some(&meter) {
         effects.rows.push(Spending::Meter(Meter { changed_at: now, ..meter }));
     }
     effects.rows.extend(budgets.into_iter().map(Spending::Budget));
     effects.rows.extend(charges.into_values().map(|charge| Spending::Charge(charge.added_to_bill(state))));
     effects.rows.extend(
-        report.limits.iter().take(LIMITS_MAX).map(|reported| Spending::Limit(limit(state, now, reported))),
+        report
+            .limits
+            .iter()
+            .take(LIMITS_MAX)
+            .map(|reported| Spending::Limit(absolute_limit(state, now, reported))),
     );
     effects.rows.retain(|row| state.spending(&row.key()) != Some(row));
     effects
 }
 
-/// Creates the meter for a first report. A host sends that before the program starts, so the session's row must name this host and epoch.
+/// Creates the meter for a first report. A host sends one before the program starts, so the session's row must name this host and epoch.
 /// The exception is an epoch from before a restore, which may have lost both meter and session.
 fn new_meter(state: &State, host: HostId, report: &UsageReport) -> Option<Meter> {
     let session = state.session(report.session);
-    let joint = session.and_then(|session| session.resume_point).filter(|joint| joint.epoch == report.epoch);
-    let is_lost = (1..state.incarnation()).contains(&report.epoch.incarnation);
+    let resume_point =
+        session.and_then(|session| session.resume_point).filter(|point| point.epoch == report.epoch);
+    let predates_restore = (1..state.incarnation()).contains(&report.epoch.incarnation);
     let runner = session.and_then(|session| state.runner(session.runner?));
     let person =
         runner.map(|runner| &runner.created_by).or_else(|| session.map(|session| &session.created_by));
-    joint.map_or(is_lost, |joint| joint.host == host).then(|| Meter {
+    resume_point.map_or(predates_restore, |point| point.host == host).then(|| Meter {
         session: report.session,
         epoch: report.epoch,
         host,
@@ -182,6 +200,7 @@ impl Settlement<'_> {
         (item, reported.usage)
     }
 
+    /// Adds usage from the time `at` to the budgets and to the bill. An unproxied runner is stopped or parked once a budget is spent.
     fn charge(&mut self, item: Item, usage: Usage, at: Millis, unproxied: bool) {
         let cost =
             Cost { tokens: usage.tokens(), micro_usd: if item.subscription { 0 } else { usage.micro_usd } };
@@ -198,7 +217,8 @@ impl Settlement<'_> {
                 budget.granted = budget.granted.saturating_sub(amount.min(grant.left));
                 grant.left = grant.left.saturating_sub(amount);
             }
-            self.effects.warn(budget, false);
+            let request_refused = false;
+            self.effects.warn(budget, request_refused);
             if unproxied
                 && amount > 0
                 && budget.unspent() == 0
@@ -209,8 +229,8 @@ impl Settlement<'_> {
                 if budget.action == Action::Stop {
                     self.effects.stop = runner.map(|runner| (runner, reason));
                 } else {
-                    let least = Cost { tokens: 1, micro_usd: cost.micro_usd.min(1) };
-                    self.effects.park = runner.map(|runner| (runner, reason, least));
+                    let cost_to_resume = Cost { tokens: 1, micro_usd: cost.micro_usd.min(1) };
+                    self.effects.park = runner.map(|runner| (runner, reason, cost_to_resume));
                 }
             }
         }
@@ -240,6 +260,7 @@ impl Settlement<'_> {
             let (running, next) = (budget.unit.of(ask.running), budget.unit.of(ask.next));
             let left = if is_covered && next > 0 {
                 let needed = running.saturating_add(next);
+                // `free` is neither spent nor granted. `awaited` is kept for a request that waits for other sessions to return grants.
                 needed + (budget.free() - needed).saturating_sub(budget.awaited()) / GRANT_DIVISOR
             } else {
                 running.min(held(budget))
@@ -256,7 +277,8 @@ impl Settlement<'_> {
 
     /// Whether every budget covers the request. If not, this records the reason in the meter.
     fn covers(&mut self, ask: GrantRequest) -> bool {
-        let (mut covers, mut spent, mut taken) = (true, None, None);
+        // The two kinds of refusal each hold whether the request must fail instead of waiting, and the message for the user.
+        let (mut covers, mut exhausted, mut granted_away) = (true, None, None);
         for budget in self.budgets.iter_mut().filter(|budget| budget.action != Action::Warn) {
             let next = budget.unit.of(ask.next);
             let needed = next.saturating_add(budget.unit.of(ask.running));
@@ -266,17 +288,18 @@ impl Settlement<'_> {
             }
             covers = false;
             if is_current && next > budget.unspent() {
-                self.effects.warn(budget, true);
+                let request_refused = true;
+                self.effects.warn(budget, request_refused);
                 let sentence =
                     format!("{budget} does not cover the next request; `stratavore budget set` raises it");
-                spent = spent.max(Some((budget.action == Action::Stop, sentence)));
+                exhausted = exhausted.max(Some((budget.action == Action::Stop, sentence)));
             } else if is_current && next > budget.free() {
                 budget.wanted = budget.awaited().max(next);
-                taken = Some((false, format!("the rest of {budget} is granted to other sessions")));
+                granted_away = Some((false, format!("the rest of {budget} is granted to other sessions")));
             }
         }
-        self.meter.refused = spent.is_some().then_some(ask.next);
-        (self.meter.stop, self.meter.refusal) = spent.or(taken).unwrap_or_default();
+        self.meter.refused = exhausted.is_some().then_some(ask.next);
+        (self.meter.stop, self.meter.refusal) = exhausted.or(granted_away).unwrap_or_default();
         covers
     }
 }
@@ -289,19 +312,20 @@ impl Effects {
     }
 }
 
-/// Converts the limit to cluster time. A response that was in flight when another host was told to wait does not end the wait.
-fn limit(state: &State, now: Millis, reported: &Limit) -> Limit {
+/// Converts a provider's rate limit, whose times are relative to the report, to cluster time. A recent wait is never shortened: the
+/// report may stem from a response that was already in flight when another host was told to wait.
+fn absolute_limit(state: &State, now: Millis, reported: &Limit) -> Limit {
     let (account, model) = (sanitize_name(&reported.account), sanitize_name(&reported.model));
-    let at = |from_now: Millis| if from_now.0 == 0 { from_now } else { now.plus(from_now.0) };
+    let absolute = |from_now: Millis| if from_now.0 == 0 { from_now } else { now.plus(from_now.0) };
     let recent = now.minus(SHARED_WAIT_MS)..=now;
-    let before =
+    let stored =
         limits(state, Some(&account)).find(|limit| limit.model == model && recent.contains(&limit.seen_at));
     let window = |reported: &LimitWindow| LimitWindow {
         name: sanitize_name(&reported.name),
         percent_left: reported.percent_left.min(100),
-        resets_at: at(reported.resets_at),
+        resets_at: absolute(reported.resets_at),
     };
-    let until = at(reported.until).max(before.map(|before| before.until).unwrap_or_default());
+    let until = absolute(reported.until).max(stored.map(|stored| stored.until).unwrap_or_default());
     Limit {
         account,
         model,

@@ -66,12 +66,12 @@ use crate::sessions::Sessions;
 /// The size limit of a request: that of a Raft entry (rule P23), plus the fields around it.
 pub(crate) const REQUEST_BYTES_MAX: usize = 1024 * 1024;
 
-/// The most messages that are queued for a slow reader of a stream. After that the sender waits; a watch that falls too far behind sends
-/// the full state again.
+/// The most messages that are queued for a slow reader of a stream. When the queue is full, the sender waits. A watch call that
+/// falls too far behind sends the full state again.
 const STREAM_QUEUE: usize = 16;
 
-/// How long a change is proposed again under its request id, which is long enough for several elections. A shorter deadline of the caller
-/// ends it earlier, by dropping the call.
+/// How long the proposal of a change is retried under its request id. This is long enough for several elections. If the caller has a
+/// shorter deadline, the call is dropped then, which ends the retries.
 const MUTATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a read waits for a leader: an election takes two seconds.
@@ -89,10 +89,14 @@ pub(crate) type ResponseStream<T> = ReceiverStream<Result<T, ApiError>>;
 
 /// Everything the services share.
 pub(crate) struct Api {
+    /// This node.
     pub(crate) node: NodeId,
     pub(crate) raft: Handle,
+    /// Proposes entries to Raft. It adds the placements on hosts to a launch, if they can be predicted.
     pub(crate) placer: SpeculativePlacer,
+    /// The connections from the hosts' agents to this node.
     pub(crate) hub: Hub,
+    /// Queues the hosts' lease renewals, and knows how long each host has been silent.
     pub(crate) renewals: Renewals,
     pub(crate) tasks: Tasks,
     /// Connections to the API ports of the other nodes.
@@ -100,13 +104,19 @@ pub(crate) struct Api {
     pub(crate) clock: Clock,
     pub(crate) history: History,
     pub(crate) notifier: Notifier,
+    /// This node's store of session data.
     pub(crate) sessions: Sessions,
+    /// Reads a project's `.stratavore.yaml` from the hosts.
     pub(crate) project_files: ProjectFiles,
+    /// The table of sessions and runners that the web page's clients share.
     pub(crate) overview: page::Overview,
+    /// The directory in which checkpoints of a session's files are compared.
     pub(crate) diff_dir: page::DiffDir,
+    /// Issues certificates.
     pub(crate) issuer: Issuer,
     /// Whether this node is quarantined.
     pub(crate) quarantine: Quarantine,
+    /// When this node started.
     pub(crate) started: Instant,
     /// Where a backup is written before it is sent.
     pub(crate) data_dir: PathBuf,
@@ -136,6 +146,7 @@ impl Api {
         let request_id = Some(id::request_id(request_id)?);
         let entry =
             Entry { actor: who.actor().clone(), request_id, at: id::now(), term: None, command: command? };
+        // `since` is the cluster version that the command needs.
         if entry.command.since() >= VERSION_6 {
             self.check_finalized("this request").await?;
         }
@@ -155,9 +166,10 @@ impl Api {
     /// commands, and would ignore new fields of old ones (rule P22). `what` names the feature in the error.
     ///
     /// # Errors
-    /// Returns `not_finalized` in that case.
+    /// Returns `not_finalized` until the upgrade is finalized.
     async fn check_finalized(&self, what: &str) -> Result<(), ApiError> {
         let is_finalized = || self.raft.read(|state| state.is_at(VERSION_6));
+        // The local state may lag, so it catches up before the request is refused.
         if is_finalized() || self.prepare_read(None).await.map(|_| is_finalized())? {
             return Ok(());
         }
@@ -178,9 +190,9 @@ impl Api {
         }
         let deadline = Instant::now() + READ_WAIT_LIMIT;
         loop {
-            let seen = self.stale_read_info();
+            let unconfirmed = self.stale_read_info();
             match self.raft.linearize().await {
-                Ok(applied_index) => return Ok(v1::ReadInfo { applied_index, stale: false, ..seen }),
+                Ok(applied_index) => return Ok(v1::ReadInfo { applied_index, stale: false, ..unconfirmed }),
                 Err(error @ ReadError::Stopped(_)) => return Err(error.into()),
                 Err(error) if Instant::now() >= deadline => return Err(error.into()),
                 Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
@@ -218,9 +230,10 @@ impl Api {
         });
     }
 
-    /// Describes the local state without confirming it. The incarnation, a number that each restore or forced recovery raises, is read
-    /// before the index. `declare-dead` sends both back to say which state the operator saw, and a recovery between the two reads must
-    /// not make that state look newer.
+    /// Describes the local state without confirming it. The incarnation is a number that each restore or forced recovery raises.
+    ///
+    /// `declare-dead` sends the incarnation and the index back, to say which state the operator saw. The incarnation is read first, so
+    /// that a recovery between the two reads cannot make that state look newer.
     fn stale_read_info(&self) -> v1::ReadInfo {
         let incarnation = self.raft.read(State::incarnation);
         v1::ReadInfo { applied_index: *self.raft.applied().borrow(), stale: true, incarnation }

@@ -8,7 +8,7 @@ use stratavore_raft::{HEARTBEAT_MS, KEPT_LOG_ENTRIES, RaftTimings};
 
 use crate::config::Problem;
 
-/// With fewer, a follower that was away for a moment under load is sent a whole snapshot.
+/// With fewer entries, a follower that was away for a moment under load is sent a whole snapshot.
 const KEPT_LOG_ENTRIES_MIN: u64 = 1_000;
 /// With more entries, the log's limit of 1 GiB would always be reached first.
 const KEPT_LOG_ENTRIES_MAX: u64 = 10_000_000;
@@ -24,7 +24,7 @@ const HEARTBEAT_MS_MAX: u64 = 1_000;
 pub struct Raft {
     /// The interval of the leader's heartbeats. Five to ten missed ones trigger an election.
     pub heartbeat_ms: u64,
-    /// How many log entries that a snapshot already includes are kept for lagging followers, up to 1 GiB.
+    /// How many log entries are kept for lagging followers although a snapshot already includes them. At most 1 GiB is kept.
     pub kept_log_entries: u64,
 }
 
@@ -43,14 +43,14 @@ impl Raft {
     }
 
     pub(crate) fn validate(&self) -> Vec<Problem> {
-        let bounds = [
+        let settings = [
             ("raft.heartbeat_ms", self.heartbeat_ms, HEARTBEAT_MS_MIN..=HEARTBEAT_MS_MAX),
             ("raft.kept_log_entries", self.kept_log_entries, KEPT_LOG_ENTRIES_MIN..=KEPT_LOG_ENTRIES_MAX),
         ];
-        let outside = bounds.into_iter().filter(|(_, value, bounds)| !bounds.contains(value));
+        let out_of_range = settings.into_iter().filter(|(_, value, bounds)| !bounds.contains(value));
         let problem = |(key, value, bounds): (&'static str, u64, RangeInclusive<u64>)| {
             Problem::new(key, format!("{value} is not between {} and {}", bounds.start(), bounds.end()))
         };
-        outside.map(problem).collect()
+        out_of_range.map(problem).collect()
     }
 }

@@ -21,8 +21,10 @@ pub(crate) fn to_proto(constraints: &Constraints) -> v1::Constraints {
     }
 }
 
+/// Parses the constraints of an API request.
 pub(crate) fn of(message: v1::Constraints) -> Result<Arc<Constraints>, Rejected> {
-    let conditions = |texts: &[String]| texts.iter().map(|text| condition(text)).collect::<Result<_, _>>();
+    let conditions =
+        |texts: &[String]| texts.iter().map(|text| parse_condition(text)).collect::<Result<_, _>>();
     Ok(Arc::new(Constraints {
         require: conditions(&message.require)?,
         forbid: conditions(&message.forbid)?,
@@ -31,12 +33,13 @@ pub(crate) fn of(message: v1::Constraints) -> Result<Arc<Constraints>, Rejected>
         group: Some(message.group).filter(|name| !name.is_empty()).map(Group::named),
         spread: message.spread,
         resources: message.resources,
+        // Validation of the launch later moves the cluster-wide resources from `resources` to here.
         shared: Amounts::new(),
         tolerations: message.tolerations,
     }))
 }
 
-fn condition(text: &str) -> Result<Condition, Rejected> {
+fn parse_condition(text: &str) -> Result<Condition, Rejected> {
     text.parse().map_err(|_| {
         Rejected::bad_argument(
             "spec.constraints",
@@ -47,12 +50,12 @@ fn condition(text: &str) -> Result<Condition, Rejected> {
 }
 
 /// Returns the total and the used amount of each resource. A resource that was removed is still listed while runners use some of it.
-pub(crate) fn uses(all: &Amounts, used: &Amounts) -> BTreeMap<String, v1::ResourceUse> {
-    let of = |name: &String| {
-        let [total, used] = [all, used].map(|amounts| amounts.get(name).copied().unwrap_or(0));
+pub(crate) fn uses(totals: &Amounts, used: &Amounts) -> BTreeMap<String, v1::ResourceUse> {
+    let use_of = |name: &String| {
+        let [total, used] = [totals, used].map(|amounts| amounts.get(name).copied().unwrap_or(0));
         (name.clone(), v1::ResourceUse { total, used })
     };
-    all.keys().chain(used.keys()).map(of).collect()
+    totals.keys().chain(used.keys()).map(use_of).collect()
 }
 
 /// Returns the use of the resources that belong to the whole cluster and not to one host.

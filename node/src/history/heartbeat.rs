@@ -36,14 +36,14 @@ struct Heartbeat {
     host: String,
     state: &'static str,
     time: String,
-    /// This and the following fields describe the whole host.
+    /// The load average over one minute. This and the following fields describe the whole host.
     load1: f64,
     memory_available_bytes: u64,
     disk_available_bytes: u64,
 }
 
 impl History {
-    /// Publishes heartbeats until stopped, where that is configured.
+    /// Publishes heartbeats until stopped, if they are configured. `hub` has the connections of the hosts to this node.
     pub(crate) async fn heartbeats(self, raft: Handle, hub: Hub, stop: CancellationToken) {
         let settings = &self.settings.rabbitmq;
         if !settings.is_configured() || !settings.heartbeats {
@@ -64,17 +64,19 @@ impl History {
     }
 }
 
+/// Connects to the broker, and publishes heartbeats until an error occurs.
 async fn publish(
     settings: &Rabbitmq,
     raft: &Handle,
     hub: &Hub,
     backoff: &mut Backoff,
 ) -> Result<std::convert::Infallible, HistoryError> {
+    let wants_confirms = false;
     // Keep the connection in a variable, since dropping it would close the channel.
-    let (_connection, channel) = broker::open(settings, false).await?;
+    let (_connection, channel) = broker::open(settings, wants_confirms).await?;
     loop {
         for (host, load) in hub.new_loads() {
-            for heartbeat in raft.read(|state| of_host(state, host, &load, id::now())) {
+            for heartbeat in raft.read(|state| heartbeats_of(state, host, &load, id::now())) {
                 send(&channel, settings, &heartbeat)
                     .await
                     .map_err(|error| broker::explain(&error, settings))?;
@@ -101,15 +103,15 @@ async fn send(channel: &Channel, settings: &Rabbitmq, heartbeat: &Heartbeat) -> 
 }
 
 /// Builds a heartbeat for each runner that is running or paused on `host`.
-fn of_host(state: &State, host: HostId, load: &LoadReport, now: Millis) -> Vec<Heartbeat> {
-    let name = state.host(host).map_or_else(|| host.to_string(), |host| host.name.to_string());
+fn heartbeats_of(state: &State, host: HostId, load: &LoadReport, now: Millis) -> Vec<Heartbeat> {
+    let host_name = state.host(host).map_or_else(|| host.to_string(), |host| host.name.to_string());
     let is_alive = |runner: &&RunnerRecord| {
         runner.lost.is_none() && matches!(runner.state, RunnerState::Running | RunnerState::Paused)
     };
     let heartbeat = |runner: &RunnerRecord| Heartbeat {
         runner: runner.id.to_string(),
         project: runner.project.to_string(),
-        host: name.clone(),
+        host: host_name.clone(),
         state: runner.state.as_str(),
         time: rfc3339(now),
         load1: f64::from(load.load1_milli) / 1000.0,

@@ -1,6 +1,9 @@
 //! Composes the content of a notification, independent of the service that carries it. A message is composed again for each delivery
-//! attempt, so it follows the recipient's current roles. It contains only as much as the [`Disclosure`] of the recipient's channel (their
-//! destination for notifications) allows: nothing but the kind of event, also names, or the full text. Nothing here does I/O.
+//! attempt, so it follows the recipient's current roles. Nothing here does I/O.
+//!
+//! A *channel* is a person's destination for notifications. Its [`Disclosure`] limits what a message contains: only the kind of event,
+//! also names, or the full text. A *question* is what a coding agent asks a person: to allow a tool, to approve a plan, or to choose one
+//! of several options.
 
 use serde_json::{Value, json};
 use stratavore_model::channel::{ChannelRecord, Disclosure, Priority, Service};
@@ -14,7 +17,9 @@ use super::ticket::Ticket;
 use crate::convert::id;
 
 const TITLE_BYTES_MAX: usize = 200;
+/// The longest line in a message that joins several others.
 const LINE_BYTES_MAX: usize = 110;
+/// The longest label of a button.
 const LABEL_BYTES_MAX: usize = 48;
 /// The longest body for ntfy and Telegram. With title and footer it stays within their limits.
 const CHAT_BYTES_MAX: usize = 3000;
@@ -22,6 +27,7 @@ const CHAT_BYTES_MAX: usize = 3000;
 #[derive(Debug, Clone)]
 pub(super) struct Button {
     pub(super) label: String,
+    /// The signed token that lets the button answer its question.
     pub(super) ticket: String,
 }
 
@@ -30,6 +36,7 @@ pub(super) struct Button {
 pub(crate) struct Message {
     /// Stays the same when the message is sent again, so that receivers can detect duplicates.
     pub(super) id: String,
+    /// The name of an event kind, or a name like `question.reminder` for a message that is not about one event.
     pub(super) kind: &'static str,
     pub(super) at: Millis,
     pub(super) priority: Priority,
@@ -44,6 +51,7 @@ pub(crate) struct Message {
     pub(super) buttons: Vec<Button>,
     /// Whether a reply to the message counts as a free-text answer to its question.
     pub(super) takes_reply: bool,
+    /// The URL of the web page on which the question can be answered.
     pub(super) link: Option<String>,
 }
 
@@ -85,6 +93,7 @@ impl Message {
         }
     }
 
+    /// Returns the hint, if there is one, and the message id.
     pub(super) fn footer(&self) -> String {
         if self.hint.is_empty() { self.id.clone() } else { format!("{}\n{}", self.hint, self.id) }
     }
@@ -99,6 +108,7 @@ impl Message {
 pub(super) struct Composer<'a> {
     pub(super) state: &'a State,
     pub(super) channel: &'a ChannelRecord,
+    /// The owner of the channel, who receives the messages.
     pub(super) person: &'a Person,
     pub(super) web_url: Option<&'a str>,
     pub(super) now: Millis,
@@ -108,32 +118,35 @@ impl Composer<'_> {
     /// Composes the message for a batch. `events` holds the batch's events, with `None` for each that was trimmed from the event log.
     /// Returns `None` if the recipient may no longer see any of the content.
     pub(super) fn compose(&self, batch: &Batch, events: &[Option<RecordedEvent>]) -> Option<Message> {
-        let kept = events.iter().flatten().filter(|event| self.person.may_view(event.project.as_ref()));
+        let visible = events.iter().flatten().filter(|event| self.person.may_view(event.project.as_ref()));
         let reminders = batch.reminders.iter().filter_map(|id| self.state.question(id)).map(|question| {
             let message = self.question(question, "Still waiting: ");
             let events = vec![json!({"question": self.question_fields(question)})];
             Message { kind: "question.reminder", priority: REMINDER, events, ..message }
         });
-        let lost = events.iter().any(Option::is_none).then(|| {
+        let gap_notice = events.iter().any(Option::is_none).then(|| {
             let title = "Notifications are missing: their events were trimmed before they could be delivered";
             let events = vec![json!({"type": "notification.gap"})];
             Message { events, ..Message::new("notification.gap", self.now, Priority::High, title, "") }
         });
         let mut parts: Vec<_> =
-            lost.into_iter().chain(kept.map(|event| self.event(event))).chain(reminders).collect();
+            gap_notice.into_iter().chain(visible.map(|event| self.event(event))).chain(reminders).collect();
         let message = if parts.len() > 1 { join(parts) } else { parts.pop()? };
         Some(Message { id: message_id(self.channel, &batch.end), ..message })
     }
 
+    /// How much a message about `project` may reveal: the lesser of what the channel asks for and what its owner's role allows.
     fn disclosure(&self, project: Option<&ProjectName>) -> Disclosure {
         let allowed = if self.person.is_developer(project) { Disclosure::Full } else { Disclosure::Names };
         self.channel.preferences.text.min(allowed)
     }
 
+    /// Composes the message for one event.
     fn event(&self, event: &RecordedEvent) -> Message {
         let disclosure = self.disclosure(event.project.as_ref());
         let runner = event.runner.and_then(|id| self.state.runner(id));
         let name = runner.map(|row| row.name.to_string()).or_else(|| event.runner.map(|id| id.to_string()));
+        // This is `event.kind`, except that a runner that stopped with an error counts as failed.
         let effective_kind = classify::effective_kind(self.state, event);
         let reason = classify::failure(self.state, event).unwrap_or_else(|| event.reason.clone());
         let mut fields = json!({
@@ -180,6 +193,7 @@ impl Composer<'_> {
         Message { hint: hint.unwrap_or_default(), events: vec![fields], ..message }
     }
 
+    /// Describes a question as JSON, for webhooks.
     fn question_fields(&self, question: &QuestionRecord) -> Value {
         let (asked, state) = (&question.asked, question.state());
         match self.disclosure(Some(&question.project)) {
@@ -196,6 +210,7 @@ impl Composer<'_> {
         }
     }
 
+    /// Composes the message for a question. `prefix` goes before the title.
     fn question(&self, question: &QuestionRecord, prefix: &str) -> Message {
         let (asked, disclosure) = (&question.asked, self.disclosure(Some(&question.project)));
         let is_developer = self.person.is_developer(Some(&question.project));
@@ -225,9 +240,9 @@ impl Composer<'_> {
         let mut message =
             Message::new(kind.as_str(), question.asked_at, classify::priority(kind), &title, &body);
         let is_chat = matches!(self.channel.destination.service, Service::Ntfy | Service::Telegram);
-        let bound = if is_chat { CHAT_BYTES_MAX } else { usize::MAX };
-        let is_complete = !asked.truncated && message.body.len() <= bound;
-        (message.tag, message.body) = ("question", text::cut(&message.body, bound));
+        let body_bytes_max = if is_chat { CHAT_BYTES_MAX } else { usize::MAX };
+        let is_complete = !asked.truncated && message.body.len() <= body_bytes_max;
+        (message.tag, message.body) = ("question", text::cut(&message.body, body_bytes_max));
         if !(is_developer && question.is_open()) {
             return message;
         }

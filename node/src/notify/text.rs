@@ -3,6 +3,7 @@
 
 use std::fmt::Write;
 
+/// Whether the character is a control character, has no width, separates lines or changes the text direction.
 fn is_hidden(character: char) -> bool {
     character.is_control()
         || matches!(character, '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}')
@@ -10,28 +11,28 @@ fn is_hidden(character: char) -> bool {
 
 /// Escapes hidden characters, but keeps line ends and tabs.
 pub(super) fn block(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
+    let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
         if is_hidden(character) && !matches!(character, '\n' | '\t') {
-            write!(shown, "{}", character.escape_default()).ok();
+            write!(escaped, "{}", character.escape_default()).ok();
         } else {
-            shown.push(character);
+            escaped.push(character);
         }
     }
-    shown
+    escaped
 }
 
-/// Escapes hidden characters, and returns a single line of at most `bytes` bytes.
-pub(super) fn line(text: &str, bytes: usize) -> String {
-    cut(&block(text).replace(['\n', '\t'], " "), bytes)
+/// Escapes hidden characters, and returns a single line of at most `bytes_max` bytes.
+pub(super) fn line(text: &str, bytes_max: usize) -> String {
+    cut(&block(text).replace(['\n', '\t'], " "), bytes_max)
 }
 
-/// Shortens the text to at most `bytes` bytes, and marks the cut with an ellipsis.
-pub(super) fn cut(text: &str, bytes: usize) -> String {
-    if text.len() <= bytes {
+/// Shortens the text to at most `bytes_max` bytes, and marks the cut with an ellipsis.
+pub(super) fn cut(text: &str, bytes_max: usize) -> String {
+    if text.len() <= bytes_max {
         return text.to_owned();
     }
-    format!("{}…", &text[..text.floor_char_boundary(bytes.saturating_sub('…'.len_utf8()))])
+    format!("{}…", &text[..text.floor_char_boundary(bytes_max.saturating_sub('…'.len_utf8()))])
 }
 
 /// Escapes `&`, `<` and `>`. Slack decodes only these three entities.

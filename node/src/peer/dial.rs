@@ -1,6 +1,6 @@
 //! Opens TLS connections to other nodes. The peer must be exactly the intended node, and its key must be in
-//! the *registry*, the keys that the replicated state admits. Otherwise the connection is dropped before any
-//! application data is sent.
+//! the *registry*, the set of keys that the replicated state admits. Otherwise the connection is dropped before any
+//! application data is sent. A key is identified by `spki`, the hash of its SubjectPublicKeyInfo.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -39,10 +39,12 @@ const HEAD_START: Duration = Duration::from_millis(200);
 /// Dials nodes. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Dialer {
+    /// This node's current key and certificate.
     own: watch::Receiver<Arc<Credentials>>,
     registry: Arc<Registry>,
     dial_errors: Arc<DialErrors>,
     dial_results: Arc<Mutex<DialResults>>,
+    /// Collects the peers that say that this node was removed from the cluster.
     removal: Removal,
 }
 
@@ -89,8 +91,8 @@ impl Dialer {
         }
     }
 
-    /// As [`Dialer::dial`], but also tries the node's current address: openraft keeps dialling the address that a member had when the
-    /// leader was elected.
+    /// As [`Dialer::dial`], but also tries newer addresses of the node. This is needed because openraft keeps dialling the address that
+    /// a member had when the leader was elected.
     async fn dial_any_address(&self, node: NodeId, address: &str) -> io::Result<PeerStream> {
         let found = {
             let mut dial_results = self.dial_results();
@@ -98,11 +100,11 @@ impl Dialer {
             dial_results.unreached_nodes.insert(node);
             dial_results.found.get(&node).cloned()
         };
-        let candidate_addresses = candidate_addresses(found, self.registry.raft_address(node), address);
-        let dials = candidate_addresses.iter().zip(0..).map(|(candidate, earlier)| {
+        let candidates = candidate_addresses(found, self.registry.raft_address(node), address);
+        let dials = candidates.iter().zip(0..).map(|(candidate, position)| {
             async move {
-                if earlier > 0 {
-                    tokio::time::sleep(HEAD_START * earlier).await;
+                if position > 0 {
+                    tokio::time::sleep(HEAD_START * position).await;
                 }
                 self.dial(node, candidate).await
             }
@@ -155,13 +157,13 @@ impl Dialer {
 /// A node's distinct candidate addresses, newest first: where it was last seen, its address in the applied
 /// state, and the address that Raft asked for.
 fn candidate_addresses(found: Option<String>, registered: Option<String>, given: &str) -> Vec<String> {
-    let mut candidate_addresses = Vec::with_capacity(3);
+    let mut candidates = Vec::with_capacity(3);
     for candidate in found.into_iter().chain(registered).chain([given.to_owned()]) {
-        if !candidate_addresses.contains(&candidate) {
-            candidate_addresses.push(candidate);
+        if !candidates.contains(&candidate) {
+            candidates.push(candidate);
         }
     }
-    candidate_addresses
+    candidates
 }
 
 /// Opens a TLS connection, and returns it with the peer's identity.
@@ -229,7 +231,7 @@ impl DialErrors {
     }
 }
 
-/// Records in `removal` if `error` says that the peer has revoked this node's key.
+/// If `error` says that the peer has revoked this node's key, records the peer in `removal`.
 fn record_revocation(error: &io::Error, removal: &Removal, peer: NodeId) {
     if Refusal::find(error) == Some(Refusal::Revoked) {
         removal.record_report(peer);

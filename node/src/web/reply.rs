@@ -68,6 +68,7 @@ impl From<Rejected> for Problem {
 }
 
 impl Problem {
+    /// `reason` is a machine-readable word, and `next` tells the user what to do next.
     pub(super) fn new(kind: Kind, reason: &'static str, message: impl Into<String>, next: &str) -> Self {
         Refusal::new(kind, reason, message.into(), next).into()
     }
@@ -82,6 +83,7 @@ impl Problem {
         Self { status: StatusCode::PAYLOAD_TOO_LARGE, ..problem }
     }
 
+    /// The error for a call that the node ended early, because it is stopping or the caller's roles have changed.
     pub(super) fn interrupted() -> Self {
         let message = "the call was ended: the node stops, or your roles have changed";
         Self::new(Kind::Unavailable, "interrupted", message, "call again")
@@ -125,8 +127,8 @@ impl Problem {
     }
 }
 
-pub(super) fn accepts_gzip(parts: &Parts) -> bool {
-    super::header_text(parts, header::ACCEPT_ENCODING).split(',').any(|coding| {
+pub(super) fn accepts_gzip(request: &Parts) -> bool {
+    super::header_text(request, header::ACCEPT_ENCODING).split(',').any(|coding| {
         let (name, weight) = coding.split_once(";q=").unwrap_or((coding, "1"));
         name.trim() == "gzip" && weight.trim().parse().is_ok_and(|weight: f32| weight > 0.0)
     })
@@ -138,11 +140,12 @@ pub(super) fn gzip(bytes: &[u8], level: Compression) -> Option<Bytes> {
     encoder.finish().ok().map(Bytes::from)
 }
 
-pub(super) fn json(parts: &Parts, text: Bytes) -> Response {
-    let should_compress = text.len() >= COMPRESSED_FROM_BYTES && accepts_gzip(parts);
+/// Builds a response from JSON text. It is compressed if it is large and the request's headers allow that.
+pub(super) fn json(request: &Parts, text: Bytes) -> Response {
+    let should_compress = text.len() >= COMPRESSED_FROM_BYTES && accepts_gzip(request);
     match should_compress.then(|| gzip(&text, Compression::fast())).flatten() {
-        Some(packed) => {
-            ([(header::CONTENT_TYPE, JSON), (header::CONTENT_ENCODING, "gzip")], packed).into_response()
+        Some(compressed) => {
+            ([(header::CONTENT_TYPE, JSON), (header::CONTENT_ENCODING, "gzip")], compressed).into_response()
         }
         None => ([(header::CONTENT_TYPE, JSON)], text).into_response(),
     }

@@ -1,5 +1,5 @@
-//! Serves streaming API calls over HTTP, as server-sent events or over a WebSocket. Each stream has a task that ends it when its caller
-//! is removed, loses a role or has an expired token, even if the caller is not reading.
+//! Serves streaming API calls over HTTP, as server-sent events or over a WebSocket. Each stream has its own task. The task ends the stream
+//! when the caller is removed, loses a role or has an expired token, even if the caller is not reading.
 //!
 //! Server-sent events go only to the client. A client that also needs to send, as to a terminal, opens the stream with `channel=NAME` and
 //! posts its messages to `channels/NAME`.
@@ -51,12 +51,14 @@ const READ_BUFFER_BYTES: usize = 2048;
 
 const EVENTS_RPC: &str = "SubscribeEvents";
 
+/// What a stream sends to the client.
 enum Frame {
     /// A response. In a stream of cluster events, `id` is the position from which a new stream can resume.
     Message {
         json: String,
         id: Option<EventId>,
     },
+    /// Only the first heartbeat can have an `id`, which is the position at which the stream starts.
     Heartbeat {
         id: Option<EventId>,
     },
@@ -67,10 +69,10 @@ enum Frame {
 impl Frame {
     /// Formats the frame as a server-sent event. The JSON contains no line ends, so its content cannot inject a further event.
     fn into_sse(self) -> String {
-        let line = |id: Option<EventId>| id.map(|id| format!("id: {id}\n")).unwrap_or_default();
+        let id_line = |id: Option<EventId>| id.map(|id| format!("id: {id}\n")).unwrap_or_default();
         match self {
-            Self::Message { json, id } => format!("{}data: {json}\n\n", line(id)),
-            Self::Heartbeat { id } => format!("{}event: heartbeat\ndata: {{}}\n\n", line(id)),
+            Self::Message { json, id } => format!("{}data: {json}\n\n", id_line(id)),
+            Self::Heartbeat { id } => format!("{}event: heartbeat\ndata: {{}}\n\n", id_line(id)),
             Self::Failure(problem) => format!("event: failure\ndata: {}\n\n", problem.text()),
             Self::End => "event: end\ndata: {}\n\n".to_owned(),
         }
@@ -99,6 +101,7 @@ pub(super) struct Streams(Mutex<Registry>);
 
 #[derive(Default)]
 struct Registry {
+    /// The number of open streams of each caller, by the hash of the caller's key (`spki`).
     counts: BTreeMap<SpkiHash, usize>,
     /// The streams that receive input through `channels/NAME`. They are stored under the hash of the caller's key, so no caller can write
     /// to another's stream.
@@ -112,16 +115,17 @@ impl Streams {
 
     /// Passes messages to the stream that was opened with `channel=NAME`.
     pub(super) async fn feed(&self, caller: &Caller, name: &str, body: &[u8]) -> Result<Response, Problem> {
-        let gone = || {
+        let not_found = || {
             Problem::new(Kind::NotFound, "channel_not_found", "this node has no such stream", "open it again")
         };
         let input =
-            self.lock().channels.get(&(caller.peer.spki, name.to_owned())).cloned().ok_or_else(gone)?;
+            self.lock().channels.get(&(caller.peer.spki, name.to_owned())).cloned().ok_or_else(not_found)?;
+        // The empty last argument of `encode` means that a message without a request id gets a random one.
         let messages = json::parse::<Vec<Value>>(body)?
             .into_iter()
             .map(|value| json::encode(&input.descriptor, value, ""));
         for message in messages.collect::<Result<Vec<_>, _>>()? {
-            input.sender.send(message).await.map_err(|_| gone())?;
+            input.sender.send(message).await.map_err(|_| not_found())?;
         }
         Ok(StatusCode::NO_CONTENT.into_response())
     }
@@ -129,23 +133,26 @@ impl Streams {
 
 /// One open stream. Dropping it removes it from [`Streams`].
 struct Stream {
+    /// The state that all HTTP handlers of this node share.
     web: Web,
     caller: Caller,
     rpc: MethodDescriptor,
+    /// Lets the node cancel the stream when the caller is removed or loses a role.
     registration: ConnectionGuard,
     /// Keeps the input queue open, since the call ends when the last sender is dropped.
     _input: Input,
+    /// The name under which the client posts its input, if it gave one.
     channel: Option<String>,
 }
 
 impl Drop for Stream {
     fn drop(&mut self) {
-        let (mut open, key) = (self.web.streams.lock(), self.caller.peer.spki);
-        if let Some(count) = open.counts.remove(&key).filter(|count| *count > 1) {
-            open.counts.insert(key, count - 1);
+        let (mut registry, key) = (self.web.streams.lock(), self.caller.peer.spki);
+        if let Some(count) = registry.counts.remove(&key).filter(|count| *count > 1) {
+            registry.counts.insert(key, count - 1);
         }
         if let Some(name) = self.channel.take() {
-            open.channels.remove(&(key, name));
+            registry.channels.remove(&(key, name));
         }
     }
 }
@@ -159,8 +166,8 @@ impl Stream {
         channel: Option<String>,
     ) -> Result<Self, Problem> {
         let registration = web.register_call(&caller)?;
-        let (mut open, key) = (web.streams.lock(), caller.peer.spki);
-        let count = open.counts.get(&key).copied().unwrap_or(0);
+        let (mut registry, key) = (web.streams.lock(), caller.peer.spki);
+        let count = registry.counts.get(&key).copied().unwrap_or(0);
         if count >= STREAMS_MAX && caller.through != AuthMethod::Certificate {
             let message = format!("this token or device has {STREAMS_MAX} open streams at this node");
             return Err(Problem::new(Kind::ResourceExhausted, "too_many", message, "close some"));
@@ -168,18 +175,18 @@ impl Stream {
         if let Some(name) = &channel {
             let is_valid =
                 (16..=64).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_alphanumeric());
-            if !is_valid || open.channels.contains_key(&(key, name.clone())) {
+            if !is_valid || registry.channels.contains_key(&(key, name.clone())) {
                 let next = "take 16 to 64 random letters and digits, new for each stream";
                 return Err(Problem::bad_argument("channel", "this name of a channel cannot be used", next));
             }
-            open.channels.insert((key, name.clone()), input.clone());
+            registry.channels.insert((key, name.clone()), input.clone());
         }
-        open.counts.insert(key, count + 1);
+        registry.counts.insert(key, count + 1);
         Ok(Self { web: web.clone(), caller, rpc, registration, _input: input, channel })
     }
 
-    /// Starts the task; returns the frames that it produces.
-    fn start(self, replies: Replies, from: Option<EventId>) -> mpsc::Receiver<Frame> {
+    /// Starts the stream's task, and returns the frames that it produces. `start_id` goes into the first heartbeat.
+    fn start(self, replies: Replies, start_id: Option<EventId>) -> mpsc::Receiver<Frame> {
         let (out, frames) = mpsc::channel(1);
         let tasks = self.web.tasks.clone();
         tasks.spawn_infallible(TaskKind::Web, async move {
@@ -188,7 +195,7 @@ impl Stream {
                 () = out.closed() => return,
                 why = self.web.call_cancelled(&self.caller, &self.registration) => why,
                 () = self.web.api.tasks.token().cancelled() => Problem::interrupted(),
-                () = self.forward_replies(replies, from, &out) => return,
+                () = self.forward_replies(replies, start_id, &out) => return,
             };
             timeout(FINAL_FRAME_TIMEOUT, out.send(Frame::Failure(why))).await.ok();
         });
@@ -198,12 +205,12 @@ impl Stream {
     async fn forward_replies(
         &self,
         mut replies: Replies,
-        mut from: Option<EventId>,
+        mut start_id: Option<EventId>,
         out: &mpsc::Sender<Frame>,
     ) {
         let mut heartbeat = tokio::time::interval_at(tokio::time::Instant::now() + HEARTBEAT, HEARTBEAT);
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut frame = Frame::Heartbeat { id: from.take() };
+        let mut frame = Frame::Heartbeat { id: start_id.take() };
         loop {
             let is_last = matches!(frame, Frame::Failure(_) | Frame::End);
             if out.send(frame).await.is_err() || is_last {
@@ -229,6 +236,8 @@ impl Stream {
 }
 
 impl Web {
+    /// Starts a streaming call, over a WebSocket if the request asks for one, and with server-sent events otherwise. `first` is the
+    /// encoded request, or the first message of a client stream.
     pub(super) async fn stream(
         &self,
         mut parts: Parts,
@@ -237,14 +246,15 @@ impl Web {
         mut first: Vec<u8>,
     ) -> Result<Response, Problem> {
         let upgrade = WebSocketUpgrade::from_request_parts(&mut parts, &()).await.ok();
-        let from = if rpc.name() == EVENTS_RPC && upgrade.is_none() {
-            self.resume(&parts, &mut first)?
+        let start_id = if rpc.name() == EVENTS_RPC && upgrade.is_none() {
+            self.set_event_start(&parts, &mut first)?
         } else {
             None
         };
         let (sender, more) = mpsc::channel(INPUT_QUEUE);
         let input = Input { descriptor: rpc.input(), sender };
         let channel = super::parameter(&parts, "channel").filter(|_| rpc.is_client_streaming());
+        // `opening` is a future that gives the call's replies, or its refusal.
         let opening = Call { api: self.api.clone(), peer: caller.peer.clone(), first, more }.start(&rpc);
         let stream = Stream::register(self, caller, rpc, input.clone(), channel)?;
         if let Some(upgrade) = upgrade {
@@ -256,7 +266,7 @@ impl Web {
                 .max_frame_size(BODY_BYTES_MAX);
             return Ok(upgrade.on_upgrade(move |socket| serve_websocket(socket, frames, input)));
         }
-        let events = ReceiverStream::new(stream.start(opening.await?, from))
+        let events = ReceiverStream::new(stream.start(opening.await?, start_id))
             .map(|frame| Ok::<_, Infallible>(frame.into_sse()));
         // `x-accel-buffering` tells nginx not to buffer the events.
         let headers = [(header::CONTENT_TYPE.as_str(), "text/event-stream"), ("x-accel-buffering", "no")];
@@ -265,7 +275,7 @@ impl Web {
 
     /// Sets the start of an event subscription in the encoded request, from `Last-Event-ID` if the client sent it, and returns that
     /// start. The first heartbeat passes it to the client, so that a client misses nothing if the stream breaks before its first event.
-    fn resume(&self, parts: &Parts, encoded: &mut Vec<u8>) -> Result<Option<EventId>, ApiError> {
+    fn set_event_start(&self, parts: &Parts, encoded: &mut Vec<u8>) -> Result<Option<EventId>, ApiError> {
         let mut request = SubscribeEventsRequest::decode(&encoded[..])
             .map_err(|error| ApiError::Internal(error.to_string()))?;
         let invalid_id = |_| {
@@ -275,14 +285,14 @@ impl Web {
                 "send the last `id` of the stream",
             )
         };
-        let from = match super::header_text(parts, "last-event-id") {
+        let start_id = match super::header_text(parts, "last-event-id") {
             "" if request.follow && request.after.is_none() => self.api.raft.newest_event()?,
             "" => request.after.map(id::event_id_of),
             last => Some(last.parse().map_err(invalid_id)?),
         };
-        request.after = from.map(id::event_id);
+        request.after = start_id.map(id::event_id);
         *encoded = request.encode_to_vec();
-        Ok(from)
+        Ok(start_id)
     }
 }
 
@@ -306,13 +316,13 @@ async fn serve_websocket(socket: WebSocket, mut frames: mpsc::Receiver<Frame>, i
         }
         None
     };
-    let refused: Option<Problem> = tokio::select! {
-        ended = send_frames => ended,
-        ended = receive_messages => ended,
+    let input_problem: Option<Problem> = tokio::select! {
+        problem = send_frames => problem,
+        problem = receive_messages => problem,
     };
     drop(frames);
     let close = async {
-        if let Some(problem) = refused {
+        if let Some(problem) = input_problem {
             sink.send(Frame::Failure(problem).into_websocket_message()).await?;
         }
         sink.close().await?;

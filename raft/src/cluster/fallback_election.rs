@@ -17,26 +17,29 @@ const TIMEOUTS_BEFORE_CAMPAIGN: u32 = 5;
 /// How often to check within one maximum election timeout.
 const CHECKS_PER_TIMEOUT: u32 = 2;
 
-/// Runs for the node's lifetime, because the node can be barred from leading at any time.
-pub(crate) async fn run(shared: Weak<Shared>, election_max: Duration) {
+/// Runs for the node's lifetime, because the node can be barred from leading at any time. `shared` is the state behind the node's
+/// [`Handle`]s; the task ends when that state is dropped.
+pub(crate) async fn run(shared: Weak<Shared>, election_timeout_max: Duration) {
     loop {
-        tokio::time::sleep(election_max / CHECKS_PER_TIMEOUT).await;
+        tokio::time::sleep(election_timeout_max / CHECKS_PER_TIMEOUT).await;
         let Some(shared) = shared.upgrade() else { return };
         if !shared.core.may_lead() {
-            campaign_or_transfer(&Handle::from_shared(shared), election_max).await;
+            campaign_or_transfer(&Handle::from_shared(shared), election_timeout_max).await;
         }
     }
 }
 
-async fn campaign_or_transfer(handle: &Handle, election_max: Duration) {
+async fn campaign_or_transfer(handle: &Handle, election_timeout_max: Duration) {
     if handle.core().current_leadership().is_leader {
+        // `None` names no particular successor.
         match handle.transfer_leadership(None).await {
             Ok(leader) => tracing::info!(%leader, "another node has caught up with this one and leads"),
             Err(error) => tracing::warn!(%error, "this node leads temporarily although it is not eligible"),
         }
         return;
     }
-    if handle.since_confirmed() < TIMEOUTS_BEFORE_CAMPAIGN * election_max {
+    // `since_confirmed` is the time since a leader last confirmed this node's state, or since the node started.
+    if handle.since_confirmed() < TIMEOUTS_BEFORE_CAMPAIGN * election_timeout_max {
         return;
     }
     tracing::warn!(
@@ -66,8 +69,8 @@ mod tests {
         // Node 2 lacks committed entries, and node 3 does not campaign.
         for id in [2, 3] {
             let mut leadership = nodes[&id].handle().leadership();
-            let other = leadership.wait_for(|now| now.leader == Some(NodeId(2)));
-            tokio::time::timeout(TIMEOUT, other).await.expect("node 2 leads in the end").unwrap();
+            let node_2_leads = leadership.wait_for(|current| current.leader == Some(NodeId(2)));
+            tokio::time::timeout(TIMEOUT, node_2_leads).await.expect("node 2 leads in the end").unwrap();
         }
         let last = propose(nodes[&2].handle(), 20..25).await;
         assert_same_state(&nodes[&2], &nodes[&3], last).await;

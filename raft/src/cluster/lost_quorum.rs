@@ -3,6 +3,9 @@
 //!
 //! The recovery raises the incarnation, a number by which nodes and agents tell the recovered cluster from the old one (rules P1 and P19
 //! in docs/protocol.md).
+//!
+//! The *mark* is a file outside the log database that records the vote and the end of the log. A `Cell` is a single value that the log
+//! database stores with a checksum. `sync_point::reached` lets crash tests abort the process, and otherwise does nothing.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -33,35 +36,38 @@ use crate::types::{LogId, Member, Membership, StoredMembership, Vote};
 const APPLY_CHUNK_ENTRIES: u64 = 1024;
 
 /// Makes this node the only member of its cluster and raises the incarnation. Its whole log is kept, including entries not known to be
-/// committed, since no node is left that could tell. The other nodes are removed. If interrupted, it must be repeated before the node
-/// runs again.
+/// committed, since no node is left that could tell. The other nodes are removed. An interrupted recovery must be repeated before the
+/// node runs again.
 ///
 /// # Errors
 /// When the directory holds no cluster, a different cluster or nothing readable, or when this node is not a member.
 pub async fn recover_lost_quorum(data_dir: &Path, params: RecoverParams) -> Result<Recovered, OpenError> {
     let layout = Layout::new(data_dir);
     let identity = Identity { node_id: params.node_id, cluster_id: params.cluster_id };
+    // A marker file records that a recovery is unfinished, until `recovering::end` removes it.
     recovering::begin(&layout, Kind::LostQuorum)?;
-    let mut dropped = Vec::new();
-    let stores = salvage(&layout, identity, &mut dropped)?;
+    // One sentence for the operator about each thing that is lost.
+    let mut losses = Vec::new();
+    let stores = salvage(&layout, identity, &mut losses)?;
     let result = become_only_member(&layout, stores, params.node_id).await;
-    if matches!(result, Err(OpenError::NotRecoverable(_))) && dropped.is_empty() {
+    // Nothing was changed in this case, so the node may run as before.
+    if matches!(result, Err(OpenError::NotRecoverable(_))) && losses.is_empty() {
         recovering::end(&layout)?;
     }
     let Abandoned { others, last_index, committed } = result?;
     if !others.is_empty() {
         let names: Vec<String> = others.iter().map(ToString::to_string).collect();
         let names = names.join(", ");
-        dropped.push(format!(
+        losses.push(format!(
             "what only the other members {names} had: this node's log ends at entry {last_index}, and it knew {committed} to \
              be committed"
         ));
-        dropped.push(format!(
+        losses.push(format!(
             "the members {names}: they are removed here, let new ones join. Any that still have a quorum continue as \
              the old cluster, with the hosts that they reach"
         ));
     }
-    let recovered = raise_incarnation_alone(&layout, params, dropped).await?;
+    let recovered = raise_incarnation_alone(&layout, params, losses).await?;
     recovering::end(&layout)?;
     Ok(recovered)
 }
@@ -77,9 +83,9 @@ struct Abandoned {
 
 /// Applies the whole log, makes this node the only member, and starts an empty log after the last entry.
 async fn become_only_member(layout: &Layout, stores: Stores, me: NodeId) -> Result<Abandoned, OpenError> {
-    let failed = OpenError::io(layout.root());
+    let io_error = OpenError::io(layout.root());
     let known_committed = stores.state.image().applied.max(stores.log.committed());
-    let (applied, membership) = apply_all(&stores).await.map_err(failed)?;
+    let (applied, membership) = apply_all(&stores).await.map_err(io_error)?;
     let nothing_applied = || OpenError::NotRecoverable("this node has applied nothing yet".into());
     let applied = applied.ok_or_else(nothing_applied)?;
     let removed = stores.state.image().state.node(me).is_some_and(|node| node.removed);
@@ -88,9 +94,9 @@ async fn become_only_member(layout: &Layout, stores: Stores, me: NodeId) -> Resu
             OpenError::NotRecoverable(format!("node {me} is no member of this cluster: recover one that is"))
         })?;
     let others = membership.nodes().map(|(id, _)| NodeId(*id)).filter(|id| *id != me).collect();
-    let closed = [stores.log.closed(), stores.state.closed()];
+    let close_signals = [stores.log.closed(), stores.state.closed()];
     drop(stores);
-    for mut closed in closed {
+    for mut closed in close_signals {
         // The sender is dropped when the database is closed; it never sends.
         while closed.changed().await.is_ok() {}
     }
@@ -99,6 +105,7 @@ async fn become_only_member(layout: &Layout, stores: Stores, me: NodeId) -> Resu
     Ok(Abandoned { others, last_index: applied.index(), committed: index(known_committed) })
 }
 
+/// Applies the rest of the log, committed or not. Returns the last applied position and the membership there.
 async fn apply_all(stores: &Stores) -> io::Result<(Option<LogId>, StoredMembership)> {
     let end_index = stores.log.last().next_index();
     loop {
@@ -113,6 +120,7 @@ async fn apply_all(stores: &Stores) -> io::Result<(Option<LogId>, StoredMembersh
     Ok((image.applied, image.membership.clone()))
 }
 
+/// Rewrites the closed databases: the state gets this node as its only member, and the log becomes empty and continues after `applied`.
 fn write_single_member_state(
     layout: &Layout,
     me: NodeId,
@@ -121,21 +129,23 @@ fn write_single_member_state(
 ) -> io::Result<()> {
     let membership = Membership::new(vec![[me.0].into()], BTreeMap::from([(me.0, own_member)]))
         .map_err(io::Error::other)?;
+    let create_if_missing = false;
     {
-        let state = StateDb::open(&active_database(layout).map_err(io::Error::other)?, false)
+        let state = StateDb::open(&active_database(layout).map_err(io::Error::other)?, create_if_missing)
             .map_err(io::Error::other)?;
-        let raw = state.db()?;
+        let rocks = state.db()?;
         let mut batch = WriteBatch::default();
-        put_membership(raw, &mut batch, &StoredMembership::new(Some(applied), membership))?;
-        raw.write(batch).map_err(to_io)?;
+        put_membership(rocks, &mut batch, &StoredMembership::new(Some(applied), membership))?;
+        rocks.write(batch).map_err(to_io)?;
         // The log is deleted below and can no longer repair the state, so the state must be synced first.
-        raw.flush_wal(true).map_err(to_io)?;
+        rocks.flush_wal(true).map_err(to_io)?;
     }
     sync_point::reached();
     // The snapshots list the old members. The next start builds a new snapshot.
     fs::remove_dir_all(layout.snapshots())?;
     sync_point::reached();
-    let log = db::open_log(&layout.log(), false, Recovery::RefuseDamage).map_err(io::Error::other)?;
+    let log =
+        db::open_log(&layout.log(), create_if_missing, Recovery::RefuseDamage).map_err(io::Error::other)?;
     let mark = open_mark(layout).map_err(io::Error::other)?.written().clone();
     let term = applied.committed_leader_id().term.max(mark.vote.map_or(0, |vote| vote.leader_id.term));
     let vote = Vote::new_committed(term, me.0);
@@ -149,6 +159,6 @@ fn write_single_member_state(
     log.write(batch).map_err(to_io)?;
     log.flush_wal(true).map_err(to_io)?;
     sync_point::reached();
-    let mut file = open_mark(layout).map_err(io::Error::other)?;
-    file.write(Mark { vote: Some(vote), last: Some(applied), purged: Some(applied) })
+    let mut mark_file = open_mark(layout).map_err(io::Error::other)?;
+    mark_file.write(Mark { vote: Some(vote), last: Some(applied), purged: Some(applied) })
 }

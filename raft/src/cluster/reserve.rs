@@ -7,8 +7,8 @@ use std::path::Path;
 
 use rustix::fs::FallocateFlags;
 
-/// Enough to open both databases. That writes two manifests, two write-ahead logs and the flushed memtables, which stay below 32 MiB with
-/// the buffer sizes in `db.rs`.
+/// Enough to open both RocksDB databases, the log and the state. Opening them writes two manifests, two write-ahead logs and the flushed
+/// memtables, which stay below 32 MiB with the buffer sizes in `db.rs`.
 pub(crate) const RESERVE_BYTES: usize = 32 << 20;
 
 /// Makes sure that the file exists at full size, with blocks allocated: a sparse file would reserve nothing.

@@ -97,17 +97,19 @@ where
     P: FnOnce(&BackupHeader, &model::State) -> Result<(RestoreParams, T), String> + Send + 'static,
 {
     let header = backup.header.clone();
-    let written = {
+    let writing = {
         let layout = layout.clone();
         tokio::task::spawn_blocking(move || write_stores(&layout, backup, plan))
     };
-    let (params, extracted) = written.await.map_err(|error| OpenError::Core(error.to_string()))??;
+    let (params, extracted) = writing.await.map_err(|error| OpenError::Core(error.to_string()))??;
     let identity = Identity { node_id: params.node_id, cluster_id: header.cluster_id };
     let stores = open_stores(layout, identity)?;
+    // Raft runs only to commit the entries below. It neither dials other nodes (`None`) nor serves them.
     let (handle, server) = start(stores, RaftTimings::default(), None).await?;
     drop(server);
-    let n = (handle.read(model::State::incarnation) + 1).max(params.incarnation_min);
-    let raise = RaiseIncarnation { n, nonce: params.nonce, reason: "restore from a backup".into() };
+    let incarnation = (handle.read(model::State::incarnation) + 1).max(params.incarnation_min);
+    let raise =
+        RaiseIncarnation { n: incarnation, nonce: params.nonce, reason: "restore from a backup".into() };
     let raise = Entry {
         actor: Actor::System,
         request_id: None,
@@ -119,7 +121,7 @@ where
         propose(&handle, entry).await?;
     }
     handle.shutdown().await;
-    Ok((Restored { backup: header, incarnation: n }, extracted))
+    Ok((Restored { backup: header, incarnation }, extracted))
 }
 
 /// Writes the backup's state, an empty log that continues after it, and the high-water mark file, which records the log's end.
@@ -128,9 +130,9 @@ fn write_stores<T>(
     mut backup: Backup,
     plan: impl FnOnce(&BackupHeader, &model::State) -> Result<(RestoreParams, T), String>,
 ) -> Result<(RestoreParams, T), BackupError> {
-    let failed = BackupError::io(layout.root());
+    let io_error = BackupError::io(layout.root());
     fs::create_dir_all(layout.snapshots()).map_err(BackupError::io(layout.root()))?;
-    let received = read_parts(layout, &mut backup)?;
+    let received = unpack_backup(layout, &mut backup)?;
     let state = StateDb::open_snapshot(received.snapshot.path()).and_then(|store| store.load());
     let state = state
         .map_err(|error| BackupError::Damaged { path: backup.path.clone(), detail: error.to_string() })?;
@@ -151,6 +153,7 @@ fn write_stores<T>(
     let write = || -> io::Result<()> {
         let mut batch = WriteBatch::default();
         let meta = family(&log, META)?;
+        // The log counts as purged up to the backup's position. A `Cell` is a single value that is stored with a checksum (`seal`).
         let purged = log_id_to_pb(&applied).encode_to_vec();
         batch.put_cf(meta, Cell::Purged.key(), Cell::Purged.seal(&purged));
         batch.put_cf(meta, Cell::Vote.key(), Cell::Vote.seal(&vote_to_pb(&vote).encode_to_vec()));
@@ -160,10 +163,11 @@ fn write_stores<T>(
         mark.write(Mark { vote: Some(vote), last: Some(applied), purged: Some(applied) })?;
         sync_dir(layout.root())
     };
-    write().map_err(failed)?;
+    write().map_err(io_error)?;
     Ok((params, extracted))
 }
 
+/// Makes the received snapshot the active state database, with this node as the only member. Returns the snapshot's log position.
 fn write_state(
     layout: &Layout,
     identity: &Identity,
@@ -173,15 +177,16 @@ fn write_state(
     let member = Member { raft_address: raft_address.to_owned() };
     let members = BTreeMap::from([(identity.node_id.0, member)]);
     let install = || -> io::Result<LogId> {
-        let wrong = || io::Error::new(io::ErrorKind::InvalidData, "the backup has no position");
-        let applied = received.meta.last_log_id.ok_or_else(wrong)?;
+        let no_position = || io::Error::new(io::ErrorKind::InvalidData, "the backup has no position");
+        let applied = received.meta.last_log_id.ok_or_else(no_position)?;
         let name = database_name(1);
         let path = layout.state().join(&name);
         clone_database(received.snapshot.path(), &path)?;
         let voters = members.keys().copied().collect();
         let membership = Membership::new(vec![voters], members).map_err(io::Error::other)?;
         {
-            let store = StateDb::open(&path, false).map_err(io::Error::other)?;
+            let create_if_missing = false;
+            let store = StateDb::open(&path, create_if_missing).map_err(io::Error::other)?;
             let db = store.db()?;
             let mut batch = WriteBatch::default();
             put_identity(db, &mut batch, identity)?;
@@ -199,7 +204,7 @@ fn write_state(
 
 /// Reads the backup into a temporary database. That database has the identity of the node that wrote the backup, because the new identity
 /// is chosen only after the content has been read.
-fn read_parts(layout: &Layout, backup: &mut Backup) -> Result<Received, BackupError> {
+fn unpack_backup(layout: &Layout, backup: &mut Backup) -> Result<Received, BackupError> {
     let identity = Identity { node_id: backup.header.node_id, cluster_id: backup.header.cluster_id };
     let file = backup.path.clone();
     let damaged = |error: &dyn std::fmt::Display| BackupError::Damaged {

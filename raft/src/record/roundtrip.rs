@@ -1,4 +1,4 @@
-//! Tests that every command, row and event is unchanged after encoding and decoding. The field values are arbitrary.
+//! Tests that every command, row and event is unchanged after encoding and decoding. The field values are arbitrary and mean nothing.
 
 mod channel;
 mod inbox;
@@ -279,8 +279,8 @@ fn every_command_round_trips() {
     for command in commands {
         let entry = entry(command);
         assert_eq!(decode_entry(encode_entry(&entry)).unwrap(), entry);
-        let bare = Entry { request_id: None, term: None, actor: Actor::System, ..entry };
-        assert_eq!(decode_entry(encode_entry(&bare)).unwrap(), bare);
+        let minimal = Entry { request_id: None, term: None, actor: Actor::System, ..entry };
+        assert_eq!(decode_entry(encode_entry(&minimal)).unwrap(), minimal);
     }
 }
 

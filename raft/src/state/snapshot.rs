@@ -2,6 +2,8 @@
 //!
 //! To install one, the node copies it to a new state database, and then rewrites the pointer file `ACTIVE`, which names the database in
 //! use.
+//!
+//! `sync_point::reached` marks the places where crash tests abort the process. Outside tests it does nothing.
 
 use std::fs;
 use std::io;
@@ -59,26 +61,28 @@ impl Drop for SnapshotDir {
 pub(crate) fn newest_snapshot(layout: &Layout) -> io::Result<Option<(SnapshotMeta, Arc<SnapshotDir>)>> {
     fs::create_dir_all(layout.snapshots())?;
     let mut newest: Option<(SnapshotMeta, PathBuf)> = None;
-    let mut others = Vec::new();
+    let mut obsolete = Vec::new();
     for file in fs::read_dir(layout.snapshots())? {
         let path = file?.path();
+        // An unfinished snapshot has a name that ends in `.tmp`.
         let finished = path.extension().is_none();
         match finished.then(|| read_meta(&path)) {
             Some(Ok(meta)) if newest.as_ref().is_none_or(|(best, _)| meta.last_log_id > best.last_log_id) => {
-                others.extend(newest.replace((meta, path)).map(|(_, path)| path));
+                obsolete.extend(newest.replace((meta, path)).map(|(_, path)| path));
             }
             Some(Err(error)) => {
                 tracing::warn!(path = %path.display(), %error, "an unreadable snapshot is ignored and kept");
             }
-            Some(Ok(_)) | None => others.push(path),
+            Some(Ok(_)) | None => obsolete.push(path),
         }
     }
-    for path in others {
+    for path in obsolete {
         fs::remove_dir_all(&path)?;
     }
     Ok(newest.map(|(meta, path)| (meta, Arc::new(SnapshotDir::new(path)))))
 }
 
+/// Reads the log position and the membership of the snapshot in `path`.
 pub(crate) fn read_meta(path: &Path) -> io::Result<SnapshotMeta> {
     let db = StateDb::open_snapshot(path)?;
     Ok(SnapshotMeta { last_log_id: db.applied()?, last_membership: db.membership()? })
@@ -98,12 +102,12 @@ pub(crate) fn build(store: &StateStore) -> io::Result<(SnapshotMeta, Arc<Snapsho
     }
     sync_point::reached();
     let meta = read_meta(&temporary)?;
-    let finished = finish(&snapshots, &temporary, &meta)?;
-    Ok((meta.clone(), set_current(store, meta, finished)))
+    let path = rename_to_final(&snapshots, &temporary, &meta)?;
+    Ok((meta.clone(), set_current(store, meta, path)))
 }
 
-/// Renames a complete directory to its final name.
-fn finish(snapshots: &Path, temporary: &Path, meta: &SnapshotMeta) -> io::Result<PathBuf> {
+/// Syncs a complete snapshot directory, and renames it after its log position.
+fn rename_to_final(snapshots: &Path, temporary: &Path, meta: &SnapshotMeta) -> io::Result<PathBuf> {
     let path = snapshots.join(position_name(meta.last_log_id.as_ref()));
     if path.exists() {
         // A snapshot at this position already exists, and it has the same rows.
@@ -119,6 +123,7 @@ fn finish(snapshots: &Path, temporary: &Path, meta: &SnapshotMeta) -> io::Result
     Ok(path)
 }
 
+/// Makes `path` the current snapshot. The previous one is deleted when its last reader is done.
 fn set_current(store: &StateStore, meta: SnapshotMeta, path: PathBuf) -> Arc<SnapshotDir> {
     let mut current = store.snapshot();
     if let Some((_, dir)) = current.as_ref()
@@ -159,13 +164,14 @@ pub(crate) fn prepare(store: &StateStore, meta: &SnapshotMeta, source: &Snapshot
         remove_if_present(&temporary)?;
         clone_database(source.path(), &temporary)?;
         remove_if_present(&snapshot_path)?;
-        finish(&snapshots, &temporary, meta)?;
+        rename_to_final(&snapshots, &temporary, meta)?;
     }
 
     let path = store.next_database();
     remove_if_present(&path)?;
     clone_database(&snapshot_path, &path)?;
-    let db = StateDb::open(&path, false).map_err(io::Error::other)?;
+    let create_if_missing = false;
+    let db = StateDb::open(&path, create_if_missing).map_err(io::Error::other)?;
     if db.applied()? != meta.last_log_id {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
@@ -173,13 +179,13 @@ pub(crate) fn prepare(store: &StateStore, meta: &SnapshotMeta, source: &Snapshot
         ));
     }
     let state = db.load()?;
-    let raw = db.db()?;
+    let rocks = db.db()?;
     let mut batch = WriteBatch::default();
-    put_membership(raw, &mut batch, &meta.last_membership)?;
-    put_identity(raw, &mut batch, store.identity())?;
-    put_digest(raw, &mut batch, &state.digest())?;
-    raw.write(batch).map_err(to_io)?;
-    raw.flush_wal(true).map_err(to_io)?;
+    put_membership(rocks, &mut batch, &meta.last_membership)?;
+    put_identity(rocks, &mut batch, store.identity())?;
+    put_digest(rocks, &mut batch, &state.digest())?;
+    rocks.write(batch).map_err(to_io)?;
+    rocks.flush_wal(true).map_err(to_io)?;
     let image = Image { state, applied: meta.last_log_id, membership: meta.last_membership.clone() };
     Ok(Prepared { db, image, snapshot_path })
 }
@@ -192,7 +198,8 @@ pub(crate) fn activate(
     image: Image,
     snapshot_path: PathBuf,
 ) -> io::Result<()> {
-    // A rebuild may have replayed entries into this database. Sync them before the log may be purged.
+    // The caller may have replayed log entries into this database, to rebuild the state.
+    // Sync them before the log may be purged.
     db.db()?.flush_wal(true).map_err(to_io)?;
     sync_point::reached();
     sync_tree(db.path())?;
@@ -208,6 +215,7 @@ pub(crate) fn activate(
 /// Creates a temporary snapshot of the current state, for a peer or a backup. It is deleted when its last reader is done.
 pub(crate) fn export(store: &StateStore) -> io::Result<(SnapshotMeta, Arc<SnapshotDir>)> {
     let number = EXPORTS.fetch_add(1, Ordering::Relaxed);
+    // The prefix `incoming-` makes the store clean up the directory if a crash leaves it behind.
     let path = store.layout().state().join(format!("incoming-export-{number}"));
     remove_if_present(&path)?;
     let db = store.db();

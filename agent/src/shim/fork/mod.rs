@@ -2,7 +2,7 @@
 //! resource usage. This is the only module that uses `unsafe`.
 //!
 //! Safe wrappers for these do not exist in `rustix`, because what a process may do between fork and exec depends on
-//! the whole program. Here that is simple: the shim has one thread, no allocator locks can be held by another, and
+//! the whole program. Here the answer is simple: the shim has one thread, so no other thread can hold an allocator lock, and
 //! everything the child needs is prepared before the fork.
 #![allow(unsafe_code)]
 
@@ -19,6 +19,7 @@ use super::ended::{ProcessExit, WaitResult};
 /// Which side of a fork this is.
 #[derive(Debug)]
 pub(super) enum Side {
+    /// Holds the child's process id.
     Parent(Pid),
     Child,
 }
@@ -29,6 +30,7 @@ pub(super) fn fork() -> io::Result<Side> {
     side(i64::from(unsafe { libc::fork() }))
 }
 
+/// Interprets the return value of a fork.
 fn side(pid: i64) -> io::Result<Side> {
     match i32::try_from(pid) {
         Ok(0) => Ok(Side::Child),
@@ -60,7 +62,7 @@ pub(super) fn minimize_memory() {
     }
 }
 
-/// Releases the pages of a file's read-only mapping; each is faulted back in when it is needed.
+/// Releases `bytes` of a file's read-only mapping, starting at the address `from`. Each page is faulted back in when it is needed.
 pub(super) fn release_pages(from: usize, bytes: usize) {
     let start = std::ptr::with_exposed_provenance_mut(from);
     // SAFETY: a mapping of a file that nobody writes to: its pages are read from there again.
@@ -87,6 +89,7 @@ impl KillTimer {
         // SAFETY: plain data, and a timer that exists (see `create`).
         unsafe {
             let mut when: libc::itimerspec = std::mem::zeroed();
+            // A time of 0 disarms the timer, so a real time must be at least 1.
             let at_ns = at_ns.map_or(0, |at_ns| i64::try_from(at_ns).unwrap_or(i64::MAX).max(1));
             (when.it_value.tv_sec, when.it_value.tv_nsec) = (at_ns / 1_000_000_000, at_ns % 1_000_000_000);
             checked(libc::timer_settime(self.0, libc::TIMER_ABSTIME, &raw const when, std::ptr::null_mut()))
@@ -94,6 +97,7 @@ impl KillTimer {
     }
 }
 
+/// Turns the negative result of a failed libc call into the error in `errno`.
 fn checked(result: i32) -> io::Result<()> {
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
@@ -136,6 +140,7 @@ pub(super) fn signal_fd() -> io::Result<OwnedFd> {
     }
 }
 
+/// Takes ownership of the descriptor that a libc call has just returned, or returns its error.
 fn owned(fd: RawFd) -> io::Result<OwnedFd> {
     checked(fd)?;
     // SAFETY: a fresh descriptor that nobody else owns.
@@ -154,7 +159,7 @@ pub(super) fn silence_stdio() -> io::Result<()> {
     Ok(())
 }
 
-/// Closes everything but `keep`.
+/// Closes all file descriptors except those in `keep`.
 pub(super) fn close_all_but(keep: &[RawFd]) {
     let mut keep: Vec<u32> = keep.iter().filter_map(|fd| u32::try_from(*fd).ok()).collect();
     keep.sort_unstable();
@@ -168,6 +173,7 @@ pub(super) fn close_all_but(keep: &[RawFd]) {
     close_span(from, u32::MAX);
 }
 
+/// Closes the descriptors from `from` to `to`, inclusive.
 fn close_span(from: u32, to: u32) {
     // SAFETY: called only in processes that never use the closed descriptors again.
     unsafe {

@@ -1,7 +1,8 @@
 //! Appends to a runner's output log. A write error never stops the runner: output that cannot be written is counted as dropped.
 //!
-//! The parent module describes the format. The log is a *ring* of files (*segments*) whose oldest is deleted, and an *offset* counts
-//! the bytes of the runner's output. A `HEAD` frame sets the base for timestamps, and a `GAP` frame stands for dropped output.
+//! The parent module describes the format. The log is a *ring* of files, called *segments*: when there are too many, the oldest is
+//! deleted. An *offset* counts the bytes of the runner's output. A segment is a sequence of *frames*. A `HEAD` frame sets the base time,
+//! and each frame's `dt_ms` counts from it. A `GAP` frame stands for dropped output.
 
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
@@ -19,6 +20,7 @@ use super::{
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
     pub segment_bytes: u64,
+    /// How many segments are kept.
     pub segments: usize,
 }
 
@@ -38,6 +40,7 @@ pub struct LogWriter {
     limits: Limits,
     /// First offsets of the segments on disk, oldest first; the last one is open.
     ring: VecDeque<u64>,
+    /// The open segment.
     file: File,
     /// The length of the open segment, counting whole frames only.
     length: u64,
@@ -45,10 +48,13 @@ pub struct LogWriter {
     has_head: bool,
     /// The wall-clock time in the last `HEAD` frame, from which `dt_ms` counts.
     origin_ms: u64,
+    /// The offset after the last byte of output, recorded or not.
     offset: u64,
-    /// Output bytes not recorded since the last frame that was; they go into a gap frame.
+    /// The number of dropped bytes that no `GAP` frame accounts for yet.
     missing: u64,
+    /// The number of all bytes that this writer has dropped.
     dropped: u64,
+    /// A reused buffer for the frame that is being written.
     frame: Vec<u8>,
 }
 
@@ -64,13 +70,13 @@ impl LogWriter {
         let dir = PathBuf::from(format!("/proc/self/fd/{}", dir_handle.as_raw_fd()));
         let mut ring: VecDeque<u64> = segments(&dir)?.into();
         let (length, offset) = match ring.back() {
-            Some(first) => repair(&segment_path(&dir, *first), *first)?,
+            Some(first_offset) => repair(&segment_path(&dir, *first_offset), *first_offset)?,
             None => {
                 ring.push_back(0);
                 (0, 0)
             }
         };
-        let file = append(&segment_path(&dir, ring.back().copied().unwrap_or(0)))?;
+        let file = open_segment(&segment_path(&dir, ring.back().copied().unwrap_or(0)))?;
         let (missing, dropped) = (0, 0);
         Ok(Self {
             dir,
@@ -146,7 +152,7 @@ impl LogWriter {
         drop(self.append(kind, payload));
     }
 
-    /// Writes the gap frame for what is missing; true when nothing is missing any more.
+    /// Writes a `GAP` frame if one is pending. Returns whether none is pending any more.
     fn close_gap(&mut self) -> bool {
         if self.missing > 0 && self.append(kind::GAP, &self.missing.to_le_bytes()).is_ok() {
             self.missing = 0;
@@ -163,8 +169,8 @@ impl LogWriter {
         self.append_metadata(kind::HEAD, &payload);
     }
 
-    /// Whether the open segment may grow. If no new segment can be created (the directory was removed), it is capped at the size of the
-    /// whole log.
+    /// Whether the open segment may grow. If no new segment can be created (the directory was removed), the open one is capped at the
+    /// size of the whole log.
     fn has_capacity(&self) -> bool {
         self.length < self.limits.segment_bytes.saturating_mul(self.limits.segments.max(1) as u64)
     }
@@ -175,7 +181,7 @@ impl LogWriter {
             return;
         }
         let path = segment_path(&self.dir, self.offset);
-        let Ok(file) = append(&path) else { return };
+        let Ok(file) = open_segment(&path) else { return };
         // A pending gap must be recorded in the old segment, since the new one is named by the offset after the gap.
         if !self.close_gap() {
             drop(fs::remove_file(path));
@@ -219,13 +225,13 @@ impl LogWriter {
     }
 }
 
-fn append(path: &Path) -> io::Result<File> {
+fn open_segment(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).append(true).mode(0o600).open(path)
 }
 
 /// Cuts a torn frame off the end of a segment. Returns the segment's new length, and the output offset at its end.
-fn repair(path: &Path, first: u64) -> io::Result<(u64, u64)> {
-    let mut cursor = Cursor::open(path, first)?;
+fn repair(path: &Path, first_offset: u64) -> io::Result<(u64, u64)> {
+    let mut cursor = Cursor::open(path, first_offset)?;
     while cursor.skip_frame()?.is_some() {}
     let (length, offset) = (cursor.position(), cursor.offset());
     if fs::metadata(path)?.len() > length {
@@ -239,7 +245,8 @@ mod tests {
     use super::super::reader::{LogReader, Piece};
     use super::*;
 
-    fn all(dir: &Path, from: u64, max: usize) -> (Vec<Piece>, u64) {
+    /// Reads from offset `from` to the end, in pieces of at most `max` bytes. Also returns how many bytes were missing.
+    fn read_to_end(dir: &Path, from: u64, max: usize) -> (Vec<Piece>, u64) {
         let mut reader = LogReader::new(dir, from);
         let mut pieces = Vec::new();
         while let Some(piece) = reader.read(max).unwrap() {
@@ -252,7 +259,7 @@ mod tests {
         pieces.iter().flat_map(|piece| piece.data.clone()).collect()
     }
 
-    fn numbered(count: usize) -> Vec<u8> {
+    fn numbered_lines(count: usize) -> Vec<u8> {
         (0..count).flat_map(|n| format!("line {n:06}\n").into_bytes()).collect()
     }
 
@@ -260,7 +267,7 @@ mod tests {
     fn every_offset_reads_to_the_end_without_loss_or_repetition() {
         let dir = tempfile::tempdir().unwrap();
         let mut log = LogWriter::open(dir.path(), Limits { segment_bytes: 500, segments: 100 }).unwrap();
-        let text = numbered(300);
+        let text = numbered_lines(300);
         for chunk in text.chunks(37) {
             log.output(kind::OUT, chunk);
             log.resize(10, 20);
@@ -268,7 +275,7 @@ mod tests {
         assert_eq!(log.end(), text.len() as u64);
         assert!(segments(dir.path()).unwrap().len() > 5);
         for from in (0..text.len()).step_by(13) {
-            let (pieces, missing) = all(dir.path(), from as u64, 11);
+            let (pieces, missing) = read_to_end(dir.path(), from as u64, 11);
             assert_eq!(bytes(&pieces), text[from..], "from {from}");
             assert_eq!(missing, 0);
             assert!(pieces.iter().all(|piece| piece.data.len() <= 11));
@@ -279,12 +286,12 @@ mod tests {
     fn the_oldest_segments_are_deleted_and_reported_as_missing() {
         let dir = tempfile::tempdir().unwrap();
         let mut log = LogWriter::open(dir.path(), Limits { segment_bytes: 1000, segments: 3 }).unwrap();
-        let text = numbered(1000);
+        let text = numbered_lines(1000);
         for chunk in text.chunks(100) {
             log.output(kind::OUT, chunk);
         }
         assert_eq!(segments(dir.path()).unwrap().len(), 3);
-        let (pieces, missing) = all(dir.path(), 0, 4096);
+        let (pieces, missing) = read_to_end(dir.path(), 0, 4096);
         assert_eq!(missing, log.oldest());
         assert_eq!(bytes(&pieces), text[usize::try_from(missing).unwrap()..]);
     }
@@ -303,7 +310,7 @@ mod tests {
             let kept = usize::try_from(log.end()).unwrap();
             assert!([0, 6, 13].contains(&kept), "cut {cut} kept {kept}");
             log.output(kind::OUT, b"third");
-            let (pieces, missing) = all(dir.path(), 0, 100);
+            let (pieces, missing) = read_to_end(dir.path(), 0, 100);
             assert_eq!(bytes(&pieces), [&b"first second "[..kept], b"third"].concat());
             assert_eq!(missing, 0);
         }
@@ -317,11 +324,11 @@ mod tests {
         log.missing = 1000;
         log.offset += 1000;
         log.output(kind::ERR, b"def");
-        let (pieces, missing) = all(dir.path(), 0, 100);
+        let (pieces, missing) = read_to_end(dir.path(), 0, 100);
         assert_eq!(missing, 1000);
         assert_eq!(pieces[1].offset, 1003);
         assert_eq!(pieces[1].stream, crate::shim::wire::Stream::Err);
-        let (pieces, missing) = all(dir.path(), 500, 100);
+        let (pieces, missing) = read_to_end(dir.path(), 500, 100);
         assert_eq!((pieces[0].offset, missing), (1003, 503));
     }
 
@@ -337,7 +344,7 @@ mod tests {
             log.output(kind::OUT, text);
         }
         let after = wall_ms();
-        let (pieces, _) = all(dir.path(), 0, 100);
+        let (pieces, _) = read_to_end(dir.path(), 0, 100);
         assert_eq!(bytes(&pieces), b"abc");
         assert!(pieces.iter().all(|piece| (before..=after).contains(&piece.wall_ms)), "{pieces:?}");
     }
@@ -349,11 +356,11 @@ mod tests {
         let mut log = LogWriter::open(&before, Limits { segment_bytes: 1000, segments: 3 }).unwrap();
         log.output(kind::OUT, b"start");
         fs::rename(&before, &after).unwrap();
-        for chunk in numbered(1000).chunks(100) {
+        for chunk in numbered_lines(1000).chunks(100) {
             log.output(kind::OUT, chunk);
         }
         assert_eq!(segments(&after).unwrap().len(), 3);
-        let (pieces, missing) = all(&after, 0, 4096);
+        let (pieces, missing) = read_to_end(&after, 0, 4096);
         assert_eq!(missing + bytes(&pieces).len() as u64, log.end());
     }
 
@@ -363,7 +370,7 @@ mod tests {
         let dir = temp.path().join("log");
         let mut log = LogWriter::open(&dir, Limits { segment_bytes: 1000, segments: 3 }).unwrap();
         fs::remove_dir_all(&dir).unwrap();
-        let text = numbered(1000);
+        let text = numbered_lines(1000);
         for chunk in text.chunks(100) {
             log.output(kind::OUT, chunk);
         }
@@ -376,7 +383,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut log = LogWriter::open(dir.path(), Limits { segment_bytes: 200, segments: 50 }).unwrap();
         let mut reader = LogReader::new(dir.path(), 0);
-        let text = numbered(200);
+        let text = numbered_lines(200);
         let mut seen = Vec::new();
         for chunk in text.chunks(61) {
             log.output(kind::OUT, chunk);

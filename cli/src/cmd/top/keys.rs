@@ -1,6 +1,7 @@
 //! Parses the bytes from the keyboard into keys for the `top` dashboard. We do not use crossterm's event reader: it keeps a thread that
 //! reads stdin, which would steal input when the dashboard hands the terminal to `attach`.
 
+/// In bracketed paste mode, the terminal puts pasted text between these two sequences.
 const PASTE_START: &[u8] = b"\x1b[200~";
 const PASTE_END: &[u8] = b"\x1b[201~";
 
@@ -29,20 +30,24 @@ pub(super) enum Key {
     End,
 }
 
+/// Turns input into keys, even if the bytes of one key arrive in several reads.
 #[derive(Debug, Default)]
 pub(super) struct Decoder {
+    /// The bytes of a key or paste that is not complete yet.
     unfinished: Vec<u8>,
 }
 
 impl Decoder {
+    /// Adds input, and returns the keys that it completes.
     pub(super) fn push(&mut self, bytes: &[u8]) -> Vec<Key> {
         self.unfinished.extend_from_slice(bytes);
-        let (mut keys, mut at) = (Vec::new(), 0);
-        while let Some((length, key)) = parse_key(&self.unfinished[at..]) {
-            at += length;
+        let (mut keys, mut parsed_bytes) = (Vec::new(), 0);
+        while let Some((length, key)) = parse_key(&self.unfinished[parsed_bytes..]) {
+            parsed_bytes += length;
             keys.extend(key);
         }
-        self.unfinished.drain(..at);
+        self.unfinished.drain(..parsed_bytes);
+        // Cut an overlong paste, but keep its last bytes: they may be the beginning of `PASTE_END`.
         if self.unfinished.len() > PASTE_BYTES_MAX + PASTE_END.len() {
             self.unfinished.drain(PASTE_BYTES_MAX..self.unfinished.len() - PASTE_END.len());
         }
@@ -74,6 +79,7 @@ fn parse_key(bytes: &[u8]) -> Option<(usize, Option<Key>)> {
     let key = match bytes {
         [] | [0x1b] => return None,
         [0x1b, b'[' | b'O', rest @ ..] => {
+            // The first byte that is not a parameter ends the sequence. The length adds that byte and the two before `rest`.
             let end = rest.iter().position(|byte| !(0x20..0x40).contains(byte))?;
             return Some((end + 3, key_of_sequence(&rest[..=end])));
         }
@@ -83,6 +89,7 @@ fn parse_key(bytes: &[u8]) -> Option<(usize, Option<Key>)> {
         [0x08 | 0x7f, ..] => Key::Backspace,
         [control @ 0..0x20, ..] => Key::Ctrl(char::from(control + 0x60)),
         [lead, ..] => {
+            // The leading ones of the first UTF-8 byte give the length of the character.
             let length = (lead.leading_ones() as usize).clamp(1, 4);
             let letter = std::str::from_utf8(bytes.get(..length)?).ok().and_then(|text| text.chars().next());
             return Some(letter.map_or((1, None), |letter| (length, Some(Key::Char(letter)))));

@@ -3,7 +3,7 @@
 //!
 //! The browser exchanges the link for two secrets, a cookie and a key, and must send both with every API request. The cookie alone would
 //! leak: browsers send a cookie of 127.0.0.1 to every port there, including other users' servers. The key is in the page's storage, which
-//! is private to this port, but scripts can read it, while they cannot read the cookie.
+//! is private to this port. The key alone would not do either: scripts can read it, while they cannot read the cookie.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -20,8 +20,10 @@ const SECRETS_MAX: usize = 64;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Refusal {
     pub(super) status: StatusCode,
+    /// A machine-readable word.
     pub(super) reason: &'static str,
     pub(super) message: &'static str,
+    /// What the user should do next.
     pub(super) next: &'static str,
 }
 
@@ -43,8 +45,10 @@ const fn forbidden(reason: &'static str, message: &'static str) -> Refusal {
 /// The valid links and the admitted browsers. Only hashes of their secrets are stored, so the timing of a comparison reveals nothing.
 #[derive(Debug)]
 pub(super) struct Gate {
+    /// The proxy's port.
     port: u16,
     links: RefCell<VecDeque<[u8; 32]>>,
+    /// The hash of `COOKIE.KEY` for each admitted browser.
     browsers: RefCell<VecDeque<[u8; 32]>>,
 }
 
@@ -86,10 +90,11 @@ impl Gate {
         Err(forbidden("foreign_host", "this server does not go by that name"))
     }
 
+    /// Refuses requests that a page of another origin has caused.
     pub(super) fn check_origin(parts: &Parts) -> Result<(), Refusal> {
-        let own = format!("http://{}", header_text(parts, header::HOST));
+        let own_origin = format!("http://{}", header_text(parts, header::HOST));
         let is_own =
-            parts.headers.get(header::ORIGIN).is_none_or(|origin| origin.as_bytes() == own.as_bytes());
+            parts.headers.get(header::ORIGIN).is_none_or(|origin| origin.as_bytes() == own_origin.as_bytes());
         if is_own && matches!(header_text(parts, "sec-fetch-site"), "" | "same-origin" | "none") {
             return Ok(());
         }
@@ -97,9 +102,9 @@ impl Gate {
     }
 
     /// Exchanges a link's secret for credentials. Returns the value of the `Set-Cookie` header, and the key.
-    pub(super) fn login(&self, secret: &str, from: SocketAddr) -> Result<(String, String), Refusal> {
+    pub(super) fn login(&self, secret: &str, client: SocketAddr) -> Result<(String, String), Refusal> {
         // The link is a command-line argument of the browser, so another user could read it in the process list and use it first.
-        if is_from_another_user(from.port(), self.port) {
+        if is_from_another_user(client.port(), self.port) {
             return Err(forbidden("foreign_user", "this page is for the user who started `stratavore ui`"));
         }
         if !remove_secret(&self.links, secret) {
@@ -137,10 +142,10 @@ impl Gate {
 /// Whether another Unix user owns the client socket of the connection between these two local ports. Only Linux reveals this. Root is
 /// accepted: port forwarders run as root, and root can read the user's certificate anyway.
 fn is_from_another_user(from: u16, to: u16) -> bool {
-    let own = rustix::process::geteuid().as_raw();
+    let own_uid = rustix::process::geteuid().as_raw();
     let tables =
         ["/proc/net/tcp", "/proc/net/tcp6"].map(|file| std::fs::read_to_string(file).unwrap_or_default());
-    tables.iter().flat_map(|table| owners(table, from, to)).any(|owner| owner != own && owner != 0)
+    tables.iter().flat_map(|table| owners(table, from, to)).any(|owner| owner != own_uid && owner != 0)
 }
 
 /// The user ids of the sockets from port `from` to port `to`, in a table with the format of `/proc/net/tcp`.

@@ -1,5 +1,5 @@
 //! Writes `-o csv` output for spreadsheets. Each field of an item becomes a column, and a nested list or object becomes one cell
-//! of JSON.
+//! of JSON. An item is a [`Tree`], which is a JSON value.
 
 use super::tree::Tree;
 use crate::filter;
@@ -22,6 +22,7 @@ pub(super) fn header(columns: &[String]) -> String {
 pub(super) fn row(columns: &[String], item: &Tree) -> String {
     let cell = |column: &String| match item.get(column) {
         None | Some(Tree::Null) => String::new(),
+        // A number or a boolean needs no quotes.
         Some(Tree::Literal(literal)) => literal.clone(),
         Some(Tree::Text(value)) => text(value),
         Some(nested) => text(&nested.json()),

@@ -9,10 +9,10 @@ use crate::notify::http::{self, ServiceError};
 use crate::notify::message::Message;
 use crate::notify::text::escape_tags;
 
-/// Slack allows 3,000 characters in a section block.
+/// A new section block begins after this many bytes. Slack allows 3,000 characters in one.
 const SECTION_BYTES: usize = 2900;
 
-fn plain(escaped: &str) -> Value {
+fn plain_text(escaped: &str) -> Value {
     json!({"type": "plain_text", "text": escaped, "emoji": false})
 }
 
@@ -32,12 +32,13 @@ fn sections(text: &str) -> Vec<String> {
 pub(super) async fn send(client: &Client, to: &Destination, message: &Message) -> Result<(), ServiceError> {
     let title = escape_tags(&message.title);
     let texts = std::iter::once(title.clone()).chain(sections(&message.body));
-    let mut blocks: Vec<_> = texts.map(|text| json!({"type": "section", "text": plain(&text)})).collect();
+    let mut blocks: Vec<_> =
+        texts.map(|text| json!({"type": "section", "text": plain_text(&text)})).collect();
     blocks.extend(message.link.iter().map(|link| {
         let text = format!("<{}|See the question and answer>", escape_tags(link));
         json!({"type": "section", "text": {"type": "mrkdwn", "text": text, "verbatim": true}})
     }));
-    blocks.push(json!({"type": "context", "elements": [plain(&escape_tags(&message.footer()))]}));
+    blocks.push(json!({"type": "context", "elements": [plain_text(&escape_tags(&message.footer()))]}));
     let body = json!({"text": title, "mrkdwn": false, "blocks": blocks, "unfurl_links": false, "unfurl_media": false});
     http::send(client.post(super::url(to)?).json(&body)).await
 }

@@ -1,4 +1,5 @@
-//! Sample data for the round-trip tests: a project, its quotas, and the settings from its `.stratavore.yaml` file.
+//! Sample data for the round-trip tests: a project, its quotas, and the settings from its `.stratavore.yaml` file. The field
+//! values are arbitrary.
 
 use stratavore_model::command::{CreateProject, SetResourceQuotas};
 use stratavore_model::{Command, Millis, ProjectFile, ProjectRecord, Quotas, Row};
