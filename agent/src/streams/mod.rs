@@ -151,11 +151,12 @@ fn ended_flag(client: &Client) -> watch::Receiver<bool> {
     tokio::spawn(async move {
         loop {
             let state = observations.borrow_and_update().state();
-            let has_ended = matches!(state, v1::RunnerState::Terminated | v1::RunnerState::Failed);
+            if matches!(state, v1::RunnerState::Terminated | v1::RunnerState::Failed) {
+                break;
+            }
             tokio::select! {
-                changed = observations.changed(), if !has_ended => if changed.is_err() { break },
+                changed = observations.changed() => if changed.is_err() { break },
                 () = sender.closed() => return,
-                else => break,
             }
         }
         sender.send_replace(true);
