@@ -48,17 +48,15 @@ pub(super) fn accept(
     }
     // Nodes of the first release sign with the only existing CA, and do not resend it.
     let issuer: &[u8] = if response.ca_der.is_empty() { current.issuer_der() } else { &response.ca_der };
-    let renewed = current
-        .renewed(issuer, &response.certificate_der)
-        .and_then(|renewed| renewed.save(&dir.pki(), "host").map(|()| renewed));
-    match renewed {
-        Ok(renewed) if renewed.identity() == current.identity() => {
+    let renewed = current.renewed(issuer, &response.certificate_der);
+    if renewed.as_ref().is_ok_and(|renewed| renewed.identity() != current.identity()) {
+        warn!("the renewed certificate names another identity; it is not used");
+        return None;
+    }
+    match renewed.and_then(|renewed| renewed.save(&dir.pki(), "host").map(|()| renewed)) {
+        Ok(renewed) => {
             info!("the host's certificate is renewed");
             Some(renewed)
-        }
-        Ok(_) => {
-            warn!("the renewed certificate names another identity; it is not used");
-            None
         }
         Err(error) => {
             warn!(%error, "the renewed certificate cannot be used; the present one stays");
