@@ -69,7 +69,7 @@ pub(crate) struct RunnerAuthenticator {
 
 impl std::fmt::Debug for RunnerAuthenticator {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Voucher").field("socket", &self.socket).finish_non_exhaustive()
+        f.debug_struct("RunnerAuthenticator").field("socket", &self.socket).finish_non_exhaustive()
     }
 }
 

@@ -107,7 +107,7 @@ async fn full_screen_programs_redraw_at_another_size() {
         second.until("a snapshot", |viewer| viewer.snapshots == 1).await;
         second.until("the redraw", |viewer| viewer.output.len() > 200).await;
         // What the viewer's terminal shows now is what the shim's screen shows.
-        for _ in 0..200 {
+        for attempt in 0.. {
             let shown = grid(&[&second.screen, &second.output], 31, 97);
             let text = client.screen().await.unwrap();
             let viewed: Vec<String> =
@@ -116,7 +116,7 @@ async fn full_screen_programs_redraw_at_another_size() {
                 assert_eq!(text.size, Some(v1::WindowSize { rows, cols }));
                 break;
             }
-            assert!(second.step().await, "{} never agrees", argv[0]);
+            assert!(attempt < 200 && second.step().await, "{} never agrees", argv[0]);
         }
         client.stop(true, "").await.unwrap();
         end(&client).await;

@@ -304,7 +304,11 @@ impl<'a> Life<'a> {
             let ran = self.farm.cli(line);
             self.ended(ran, code, what);
         }
-        let nobody = ["--cluster", "127.0.0.1:1", "--timeout", "3s", "status"];
+        // A port that is bound and not listened on refuses every connection.
+        let socket = tokio::net::TcpSocket::new_v4().expect("make a socket");
+        socket.bind(([127, 0, 0, 1], 0).into()).expect("bind a port");
+        let dead = socket.local_addr().expect("its address").to_string();
+        let nobody = ["--cluster", &dead, "--timeout", "3s", "status"];
         let ran = run(&mut self.farm.cli_command_as(&self.farm.admin_context(), &nobody));
         self.ended(ran, 7, "nodes that do not answer");
     }

@@ -1,4 +1,4 @@
-//! Survival 5: what a person sees. Compared cell by cell with the same program natively in tmux at the same size.
+//! What a person sees. Compared cell by cell with the same program natively in tmux at the same size.
 
 use std::fs;
 use std::time::{Duration, Instant};
