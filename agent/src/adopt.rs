@@ -1,6 +1,6 @@
 //! *Adopts* runners: reads the state of each from its directory and connects to its shim, at agent startup and whenever a shim stops
-//! responding. A *shim* is the process that owns one runner's terminal and outlives the agent. There is one directory for each *epoch*,
-//! one start of a runner.
+//! responding. A *shim* is the process that owns one runner's terminal and outlives the agent. An *epoch* is one start of a runner, and
+//! each epoch has its own directory.
 
 use std::io;
 use std::sync::Arc;
@@ -23,8 +23,9 @@ const ADOPTIONS_MAX: usize = 32;
 
 /// The state found in one directory.
 pub(crate) enum Found {
+    /// The runner is running. This holds the connection to its shim, and the latest report.
     Live(Client, v1::Observation),
-    /// The runner is running, but its shim is currently unreachable.
+    /// The runner is running, but its shim is currently unreachable. The text says why.
     Unresponsive(v1::Observation, String),
     Ended(v1::Observation),
     /// The directory was created for a start, but no shim has run in it.
@@ -55,7 +56,8 @@ pub(crate) struct Adopted {
     pub(crate) unresolved: Vec<RunnerKey>,
 }
 
-/// Adopts everything under `runners/`, many at a time. Running shims go into the registry.
+/// Adopts everything under `runners/`, many at a time. The connections to running shims go into the registry. `seen` holds the
+/// Raft index that the previous agent process had synced to disk.
 ///
 /// # Errors
 /// When `runners/` cannot be listed. A runner directory that cannot be read is returned in `unresolved` instead.
@@ -64,24 +66,27 @@ pub(crate) async fn adopt_all(
     registry: &Arc<Registry>,
     seen: Watermarks,
 ) -> io::Result<Adopted> {
+    // A running shim may have lost the file that identifies it. Write that again first.
     launcher.recover_stray_shims(&registry.dir().runners());
     let mut inventory = Inventory { seen: seen.index, ..Inventory::default() };
     let mut unacknowledged = Vec::new();
     for key in keys(registry.dir())? {
-        if registry.dir().acknowledged(&key).exists() {
+        // An epoch is settled once the cluster has acknowledged its end.
+        let acknowledged_marker = registry.dir().acknowledged(&key);
+        if acknowledged_marker.exists() {
             inventory.settled.push(key);
         } else {
             unacknowledged.push(key);
         }
     }
-    let mut found = futures::stream::iter(unacknowledged)
+    let mut inspections = futures::stream::iter(unacknowledged)
         .map(|key| async move {
             let found = inspect(launcher, registry.dir(), &key).await;
             (key, found)
         })
         .buffer_unordered(ADOPTIONS_MAX);
     let (mut live, mut unresponsive) = (0_usize, Vec::new());
-    while let Some((key, found)) = found.next().await {
+    while let Some((key, found)) = inspections.next().await {
         match found {
             Ok(Found::Live(client, report)) => {
                 live += 1;

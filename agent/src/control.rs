@@ -15,8 +15,8 @@ use crate::shell::Input;
 use crate::shim::listeners::short_socket_path;
 use crate::supervisor::HaltCause;
 
-/// The socket's file name. It is bound both in the data directory and in the runtime socket directory, where the first release looks
-/// for it.
+/// The socket's file name. It is bound both in the data directory and in the runtime socket directory. The first release looks for
+/// it in the latter.
 pub(crate) const SOCKET: &str = "agent.sock";
 
 /// The longest request that is read; a valid one is a single word.
@@ -49,28 +49,30 @@ impl Control {
     /// File system errors, if no socket can be bound.
     pub(crate) fn bind(dirs: &[&Path]) -> io::Result<Self> {
         let bind = |dir: &Path| {
-            let (path, _dir) = short_socket_path(&dir.join(SOCKET))?;
+            // A path that is too long for a socket is replaced by one through the open directory, which must therefore stay open.
+            let (path, _open_dir) = short_socket_path(&dir.join(SOCKET))?;
             match std::fs::remove_file(&path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 _ => {}
             }
             UnixListener::bind(path)
         };
-        let (mut listeners, mut failed) = (Vec::new(), None);
+        let (mut listeners, mut last_error) = (Vec::new(), None);
         for dir in dirs {
             match bind(dir) {
                 Ok(listener) => listeners.push(listener),
                 // Not every file system supports sockets, so one success is enough.
-                Err(error) => failed = Some(error),
+                Err(error) => last_error = Some(error),
             }
         }
-        match failed {
+        match last_error {
             Some(error) if listeners.is_empty() => Err(error),
             _ => Ok(Self { listeners }),
         }
     }
 
-    /// Starts a task for each socket. A request to exit cancels `exit`; the others are sent to `inputs`.
+    /// Starts a task for each socket. A request to exit cancels `exit`; the others go through `inputs` to the task that supervises
+    /// the runners.
     pub(crate) fn run(self, inputs: &mpsc::Sender<Input>, exit: &CancellationToken) {
         for listener in self.listeners {
             tokio::spawn(accept(listener, inputs.clone(), exit.clone()));
@@ -92,7 +94,8 @@ async fn accept(listener: UnixListener, inputs: mpsc::Sender<Input>, exit: Cance
     }
 }
 
-/// Accepts one request and then holds the connection: its closing tells the caller that the agent has exited.
+/// Accepts one request, confirms it with the line `taken`, and then keeps the connection open. When the connection closes, the caller
+/// knows that the agent has exited.
 async fn serve(stream: UnixStream, inputs: mpsc::Sender<Input>, exit: CancellationToken) {
     let allowed = stream
         .peer_cred()
@@ -135,7 +138,7 @@ async fn serve(stream: UnixStream, inputs: mpsc::Sender<Input>, exit: Cancellati
 /// Socket errors, and the agent's refusal.
 pub(crate) async fn send_request(dirs: &[&Path], request: Request) -> io::Result<bool> {
     for dir in dirs {
-        let (path, _dir) = short_socket_path(&dir.join(SOCKET))?;
+        let (path, _open_dir) = short_socket_path(&dir.join(SOCKET))?;
         match UnixStream::connect(path).await {
             Ok(stream) => return send_and_wait(stream, request).await,
             Err(error)

@@ -1,4 +1,5 @@
-//! Collects the rows and events that applied entries have changed, so that the Raft state store can persist them in one atomic write.
+//! Collects what applying Raft entries has done: the changed rows and the new events. The Raft state store persists them in one atomic
+//! write. A row is one record of the replicated state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ pub struct Change {
     pub row: Option<Row>,
 }
 
-/// New content by key; none for a deleted row.
+/// The new content of each changed row; `None` for a deleted row.
 pub type Rows = BTreeMap<RowKey, Option<Row>>;
 
 /// All changes since the last [`Changes::take`]. Persisting them together with the last applied log id keeps the database equal to the
@@ -68,7 +69,7 @@ impl Changes {
         std::mem::take(self)
     }
 
-    /// Splits into rows by key, events, and the trim point.
+    /// Splits into the rows, the events, and the value of [`Self::trim_events_before`].
     #[must_use]
     pub fn into_parts(self) -> (Rows, Vec<Arc<RecordedEvent>>, Option<EventId>) {
         (self.rows, self.events, self.trim_events_before)

@@ -1,8 +1,8 @@
 //! The rows that make a retried request take effect only once (rule P25 in docs/protocol.md). The cluster remembers each request id with
 //! its reply, and a retry gets that reply again.
 //!
-//! The remembered rows are called the window. The `Trim` command removes the oldest, and raises a floor below which request ids are refused
-//! as too old.
+//! The remembered rows are called the window. The `Trim` command removes the oldest rows, and raises a time called the floor. A request id
+//! is a UUID that contains its creation time, and an id from before the floor is refused as too old.
 
 use serde::Serialize;
 use uuid::Uuid;
@@ -66,7 +66,7 @@ impl DedupRecord {
     }
 }
 
-/// When a uuid v7 was made; none for other versions.
+/// The creation time of a version 7 UUID, which is in its top 48 bits. `None` for other versions.
 #[must_use]
 pub fn v7_time(id: &Uuid) -> Option<Millis> {
     (id.get_version_num() == 7).then(|| Millis((id.as_u128() >> 80) as u64))

@@ -6,6 +6,8 @@
 //!             └ command/<name>.rs: one file per command
 //! ```
 //!
+//! A row is one record of the state, and a batch is the entries that are applied between two writes to disk.
+//!
 //! Replicated: the cluster and its clock, nodes, users, hosts, registered keys, join tokens, projects, runners, sessions,
 //! secrets, recent request ids with their replies, and the size of the event log (the `raft` crate stores the events themselves).
 //! Not replicated: anything periodic (lease renewals, load), anything large (terminal output), anything derived (indexes).

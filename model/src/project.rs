@@ -1,4 +1,4 @@
-//! The row of a project, which gives its runners a default directory and command, and limits them by quotas.
+//! A project as the replicated state stores it. A project gives its runners a default directory and command, and limits them by quotas.
 
 use serde::Serialize;
 
@@ -28,18 +28,19 @@ pub struct ProjectRecord {
     pub created_at: Millis,
     /// How many runner names of the form `<project>-<n>` have been generated.
     pub names_given: u64,
-    /// The adapter, which is the code that drives the agent program of its sessions. If empty, it is inferred from the command.
+    /// Which coding agent the project's sessions run, as the name of the adapter that drives it. If empty, it is inferred from the command.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub agent: String,
-    /// Its share of a fully used cluster, relative to other projects. 0 counts as 1.
+    /// The project's share of a fully used cluster, relative to other projects. 0 counts as 1.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub weight: u32,
-    /// When a runner of it was last placed, to the minute. 0 before cluster version 6.
+    /// When one of the project's runners was last placed on a host, to the minute. 0 before cluster version 6.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub served_at: Millis,
-    /// Quotas of its placed runners together; 0 = none.
+    /// Quota: the CPU of all placed runners together, in thousandths of a core; 0 = no limit.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub max_cpu_milli: u64,
+    /// Quota: the memory of all placed runners together; 0 = no limit.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub max_memory_bytes: u64,
     /// The default time zone of its budgets and schedules; empty = none.
@@ -48,7 +49,7 @@ pub struct ProjectRecord {
     /// The content of the project's `.stratavore.yaml`, as of the last launch in its directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file: Option<Box<crate::ProjectFile>>,
-    /// The minimum isolation of its launches.
+    /// The minimum isolation of the project's runners: whether they must run under a separate Unix account for each person.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub isolation: Isolation,
 }

@@ -21,12 +21,12 @@ impl Layout {
         &self.root
     }
 
-    /// The log database.
+    /// The database of the Raft log.
     pub(crate) fn log(&self) -> PathBuf {
         self.root.join("raft-log")
     }
 
-    /// Holds the state databases, the snapshots and the pointer to the database in use.
+    /// The directory that holds the databases of the replicated state, the snapshots and the pointer to the database in use.
     pub(crate) fn state(&self) -> PathBuf {
         self.root.join("state")
     }
@@ -40,17 +40,17 @@ impl Layout {
         self.state().join("snapshots")
     }
 
-    /// The high-water mark, which records how far the log has been synced.
+    /// The high-water mark: a file that records how far the log has been synced, so that a loss of entries is noticed.
     pub(crate) fn mark(&self) -> PathBuf {
         self.root.join("high-water-mark")
     }
 
-    /// Exists while a forced recovery is in progress.
+    /// A marker file that exists while a forced recovery is in progress.
     pub(crate) fn recovering(&self) -> PathBuf {
         self.root.join("recovering")
     }
 
-    /// A file that occupies disk space, and is deleted when the disk is full.
+    /// A file that occupies disk space, and is deleted to make room when the disk is full.
     pub(crate) fn reserve(&self) -> PathBuf {
         self.root.join("reserve")
     }
@@ -68,6 +68,7 @@ pub(crate) fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
     temporary.push(".tmp");
     let mut file = File::create(&temporary)?;
     io::Write::write_all(&mut file, content)?;
+    // A sync point is a place where crash tests abort the process. Outside tests it does nothing.
     sync_point::reached();
     file.sync_all()?;
     sync_point::reached();

@@ -1,9 +1,9 @@
-//! Establishes a *link*, a QUIC connection from this agent to a node (its *gateway*). After the TLS handshake the agent sends a *hello*
-//! message, and the node accepts it with a *welcome*. Each hello has a connection number, and the cluster refuses connections older
-//! than the newest hello.
+//! Establishes a *link*, a QUIC connection from this agent to a node. That node is the agent's *gateway*. After the TLS handshake the
+//! agent sends a *hello* message, and the node accepts it with a *welcome*. Each hello has a connection number, and the cluster refuses
+//! connections older than the newest hello.
 //!
 //! The cluster's *incarnation* is a number that each restore or forced recovery raises. A host *follows* one incarnation, and switches
-//! to a later one only when no node of its own has answered for a while.
+//! to a later one only when no node of the followed incarnation has answered for a while.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -34,7 +34,8 @@ use crate::shell::Input;
 use crate::streams::{PRIORITY_CONTROL, STREAMS_MAX};
 
 /// The time limit of a handshake; a dead UDP port would give no error before the idle timeout. It is long because a node may have to
-/// admit thousands of agents at once, and its work on an abandoned handshake is lost. Other nodes are tried in parallel much sooner.
+/// admit thousands of agents at once, and loses its work on every handshake that an agent abandons. Other nodes are tried in
+/// parallel much sooner.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(6);
 /// The delay before the next node is dialled in parallel: many round trips, but far less than [`HANDSHAKE_TIMEOUT`].
 const HEAD_START: Duration = Duration::from_millis(400);
@@ -52,16 +53,18 @@ const MTU_MAX: u16 = 1452;
 const MTU_STEP: u16 = 126;
 
 /// The code with which a node of a later incarnation refuses this host.
-const CODE_LATER: &str = "later_incarnation";
+const CODE_LATER_INCARNATION: &str = "later_incarnation";
 
 /// QUIC carries TLS alerts as the transport errors 0x100 to 0x1ff.
 const CRYPTO_ERROR_FIRST: u64 = 0x100;
 
 /// A connection whose gateway has welcomed this host.
 pub(super) struct Welcomed {
+    /// The gateway's node id.
     pub(super) node: u64,
     pub(super) endpoint: Endpoint,
     pub(super) connection: quinn::Connection,
+    /// With `reader`, the two directions of the control stream, on which the hello and the welcome were exchanged.
     pub(super) send: SendStream,
     pub(super) reader: FrameReader<RecvStream>,
     pub(super) welcome: Box<v1::Welcome>,
@@ -123,10 +126,13 @@ pub(super) fn refusal(error: &ConnectionError) -> Option<Refusal> {
 #[derive(Debug, Clone)]
 pub(super) struct Dialer {
     pub(super) credentials: Arc<Credentials>,
+    /// Which node keys this host accepts, and which incarnation it follows.
     pub(super) trust: Trust,
+    /// Tracks how long the nodes of the followed incarnation have not answered.
     pub(super) followed: FollowedIncarnation,
     /// Whether to use UDP generic segmentation offload.
     pub(super) gso: bool,
+    /// The queue of the *shell*, the task that supervises the runners. It composes the hello and checks the welcome.
     pub(super) inputs: mpsc::Sender<Input>,
 }
 
@@ -160,7 +166,7 @@ impl Dialer {
                 info!("only nodes of a later incarnation answer; waiting for those of the current one");
             }
         }
-        if found.is_none() && findings.unknown {
+        if found.is_none() && findings.key_unknown {
             warn!(
                 "no node that answers knows this host. If that stays so, the cluster was restored from a backup that is older \
                  than this host. Runners go on; stop this agent, run `stratavore-agent join --again` with a new token, and \
@@ -210,9 +216,9 @@ impl Dialer {
     /// The first node that completes a handshake. A dead node sends no error, so after [`HEAD_START`] the next node is dialled in
     /// parallel.
     async fn first_handshake(&self, order: &[Gateway], findings: &mut RoundFindings) -> Option<Handshaken> {
-        let mut waiting = order.iter();
+        let mut undialled = order.iter();
         let mut racing = FuturesUnordered::new();
-        racing.push(self.handshake(waiting.next()?));
+        racing.push(self.handshake(undialled.next()?));
         loop {
             tokio::select! {
                 Some((node, handshaken)) = racing.next() => match handshaken {
@@ -220,15 +226,15 @@ impl Dialer {
                     Err(error) => {
                         findings.record_error(&error);
                         warn!(node = node.id, address = node.quic, error = chain(&error), "no link");
-                        match waiting.next() {
+                        match undialled.next() {
                             Some(next) => racing.push(self.handshake(next)),
                             None if racing.is_empty() => return None,
                             None => {}
                         }
                     }
                 },
-                () = tokio::time::sleep(HEAD_START), if waiting.len() > 0 => {
-                    racing.extend(waiting.next().map(|next| self.handshake(next)));
+                () = tokio::time::sleep(HEAD_START), if undialled.len() > 0 => {
+                    racing.extend(undialled.next().map(|next| self.handshake(next)));
                 }
             }
         }
@@ -239,17 +245,17 @@ impl Dialer {
     }
 
     async fn handshake_any_address(&self, node: &Gateway) -> Result<Handshaken, DialError> {
-        let mut last = DialError::NoAddress;
+        let mut last_error = DialError::NoAddress;
         for address in tokio::net::lookup_host(&node.quic).await.map_err(DialError::Resolve)? {
             match self.handshake_address(node, address).await {
                 // Try the name's next address, which may be of the other IP version.
                 Err(error @ (DialError::Timeout | DialError::Connect(_) | DialError::Socket(_))) => {
-                    last = error
+                    last_error = error
                 }
                 decided => return decided,
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
     async fn handshake_address(&self, node: &Gateway, address: SocketAddr) -> Result<Handshaken, DialError> {
@@ -309,16 +315,17 @@ struct RoundFindings {
     /// Some node says that this host was removed.
     revoked: bool,
     /// Some node does not know this host's key.
-    unknown: bool,
+    key_unknown: bool,
 }
 
 impl RoundFindings {
     fn record_error(&mut self, error: &DialError) {
         self.revoked |= matches!(error, DialError::Refused(Refusal::Revoked));
-        self.unknown |= matches!(error, DialError::Refused(Refusal::UnknownKey));
+        self.key_unknown |= matches!(error, DialError::Refused(Refusal::UnknownKey));
     }
 }
 
+/// The two directions of the control stream, the welcome, and the hello's connection number.
 type HelloResult = (SendStream, FrameReader<RecvStream>, Box<v1::Welcome>, u64);
 
 async fn exchange_hello(
@@ -349,7 +356,7 @@ async fn exchange_hello(
             check.map_err(DialError::NotFollowed)?;
             Ok((send, reader, welcome, serial))
         }
-        Some(FromNode::Refused(refused)) if refused.code == CODE_LATER => {
+        Some(FromNode::Refused(refused)) if refused.code == CODE_LATER_INCARNATION => {
             Err(DialError::LaterIncarnation(refused.message))
         }
         Some(FromNode::Refused(refused)) => {
@@ -365,7 +372,7 @@ async fn exchange_hello(
     }
 }
 
-/// Sends a request to the task that supervises the runners and awaits its reply; `None` when there is no reply.
+/// Sends a request to the shell, the task that supervises the runners, and awaits its reply; `None` when there is no reply.
 pub(super) async fn query_shell<T>(
     inputs: &mpsc::Sender<Input>,
     input: impl FnOnce(oneshot::Sender<T>) -> Input,
@@ -382,9 +389,9 @@ fn endpoint(
     trusted: Option<Vec<SpkiHash>>,
     gso: bool,
 ) -> Result<Endpoint, DialError> {
-    let setup = |error: &dyn std::error::Error| DialError::Tls(error.to_string());
-    let config = tls::quic_client(credentials, trusted).map_err(|error| setup(&error))?;
-    let crypto = QuicClientConfig::try_from(config).map_err(|error| setup(&error))?;
+    let tls_error = |error: &dyn std::error::Error| DialError::Tls(error.to_string());
+    let config = tls::quic_client(credentials, trusted).map_err(|error| tls_error(&error))?;
+    let crypto = QuicClientConfig::try_from(config).map_err(|error| tls_error(&error))?;
     let mut client = ClientConfig::new(Arc::new(crypto));
     client.transport_config(Arc::new(transport(gso)));
     let local: SocketAddr = match remote {

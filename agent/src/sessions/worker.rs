@@ -1,5 +1,6 @@
-//! A worker is a process that accesses the files of an isolated runner for the agent. It runs under the runner's Unix account, so
-//! symlinks, git configuration or hooks that the runner has planted give no access that the runner does not have itself.
+//! A worker is a process through which the agent accesses the files of an isolated runner. Such a runner has a Unix account other than
+//! the agent's. The worker runs under that account, so symlinks, git configuration or hooks that the runner has planted give no access
+//! that the runner does not have itself.
 //!
 //! A job is one line of JSON on a socket, and so is its outcome. An open file can be passed along with it.
 
@@ -27,12 +28,12 @@ use crate::account::{self, Account};
 use crate::host_memory::{COMMAND_SCORE, set_score};
 use crate::runner::search_path;
 
-/// First argument of `stratavore-agent`.
+/// The first argument that makes `stratavore-agent` run as a worker.
 pub const ARGUMENT: &str = "session-files";
 /// The worker's process name. It differs from the agent's, so that a user who searches for the agent's process does not find
 /// workers.
 const NAME: &str = "stratavore-files";
-/// Size limit for one outcome. A runner controls its files' content, and therefore that size.
+/// Size limit for one outcome. A runner controls its files' content, and therefore the size of an outcome.
 const OUTCOME_BYTES_MAX: u64 = 256 << 20;
 
 /// The result of a job, and the open file that came with it.
@@ -56,6 +57,7 @@ impl Workers {
             Error::Failed(format!("the files of account {} cannot be reached: {error}", self.account.name()))
         };
         let mut idle = locked(&self.idle).take();
+        // Discard the idle worker if its process has ended.
         idle.take_if(|worker| !matches!(worker.process.try_wait(), Ok(None)));
         let mut worker = idle.map_or_else(|| Worker::start(&self.account), Ok).map_err(failed)?;
         let outcome = worker.call(job, arguments, limit).map_err(failed)?;
@@ -85,7 +87,7 @@ impl Worker {
         let stream = &mut self.socket.get_mut().stream;
         stream.set_read_timeout(Some(limit))?;
         stream.set_write_timeout(Some(limit))?;
-        stream.write_all(&line(&(job, arguments))?)?;
+        stream.write_all(&json_line(&(job, arguments))?)?;
         let mut answer = Vec::new();
         match (&mut self.socket).take(OUTCOME_BYTES_MAX).read_until(b'\n', &mut answer) {
             Ok(_) if answer.ends_with(b"\n") => {}
@@ -128,13 +130,13 @@ impl Read for Socket {
     }
 }
 
-fn line(value: &impl serde::Serialize) -> io::Result<Vec<u8>> {
+fn json_line(value: &impl serde::Serialize) -> io::Result<Vec<u8>> {
     let mut line = serde_json::to_vec(value)?;
     line.push(b'\n');
     Ok(line)
 }
 
-/// Entry of `stratavore-agent session-files UID`.
+/// The entry point of `stratavore-agent session-files UID`.
 #[must_use]
 pub fn main() -> ExitCode {
     ExitCode::from(u8::from(serve().is_err()))
@@ -142,12 +144,12 @@ pub fn main() -> ExitCode {
 
 fn serve() -> io::Result<()> {
     let uid = std::env::args().nth(2).and_then(|uid| uid.parse().ok()).ok_or(io::ErrorKind::InvalidInput)?;
-    // This process has inherited the agent's protection from the OOM killer. It gives that up, because the account controls the
-    // size of the files that it reads.
+    // This process has inherited the agent's protection from the OOM killer. It takes the OOM score of an ordinary command
+    // instead, because the account controls the size of the files that the worker reads.
     set_score(rustix::process::getpid().as_raw_pid(), COMMAND_SCORE);
     account::switch_user(uid)?;
-    // Some jobs carry the values of secrets, to keep them out of stored files, so the account must not be able to read this
-    // process's memory.
+    // Some jobs carry the values of secrets, which the worker needs in order to keep them out of stored files. So the account must not
+    // be able to read this process's memory.
     rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
     let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     // The worker exits as soon as the agent closes the socket. The next agent repeats an unfinished job, and expects that no other
@@ -162,7 +164,7 @@ fn serve() -> io::Result<()> {
             Ok((value, file)) => (Ok(value), file),
             Err(error) => (Err(error.to_string()), None),
         };
-        let (answer, files) = (line(&outcome)?, Vec::from_iter(file.as_ref().map(File::as_fd)));
+        let (answer, files) = (json_line(&outcome)?, Vec::from_iter(file.as_ref().map(File::as_fd)));
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut control = SendAncillaryBuffer::new(&mut space);
         if !files.is_empty() {

@@ -1,6 +1,6 @@
 //! Executes the core's effects. The *core* makes the agent's decisions without I/O, and the *shell* does the I/O for it. Disk writes
-//! are queued in `ops` for the next batch, and each request to a *shim* (the process that owns a runner's terminal) gets a task. The
-//! *link* is the connection to a node.
+//! are queued in `ops` for the next batch, and each request to a *shim* gets a task. A shim is the process that owns a runner's terminal.
+//! The *link* is the connection to a node.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ impl Shell {
         }
     }
 
-    /// Carries out all pending effects in order, without blocking.
+    /// Carries out the effects that the core has put into `out`, in order and without blocking.
     pub(super) fn execute(&mut self) {
         for effect in std::mem::take(&mut self.out) {
             let context = || Arc::clone(&self.context);
@@ -40,6 +40,7 @@ impl Shell {
                     self.tasks.spawn(runner::start(context(), key, *start, deadline));
                 }
                 Effect::SetDeadline { key, deadline, lower } => {
+                    // `want` queues the deadline, and returns true if no task is delivering deadlines to this shim yet.
                     if self.context.deadlines.want(&key, deadline, lower) {
                         self.tasks.spawn(deadlines::deliver(context(), key));
                     }
@@ -59,7 +60,7 @@ impl Shell {
                     // If the queue is full, a failover has been requested already.
                     let _full = self.failover_requests.try_send(request);
                 }
-                Effect::Exit(finish) => self.finish = Some(finish),
+                Effect::Exit(cause) => self.finish = Some(cause),
             }
         }
     }
@@ -73,7 +74,8 @@ impl Shell {
     }
 
     fn report_load(&mut self) {
-        let load = host::load(self.context.registry.dir().root());
+        let data_dir = self.context.registry.dir().root();
+        let load = host::load(data_dir);
         let report = v1::LoadReport {
             runners: self.core.live(),
             load1_milli: load.load1_milli,

@@ -1,6 +1,7 @@
-//! Serves a *viewer* (a client that attaches to a runner's terminal) of a runner that has ended: sends the recorded output, then the
-//! exit status. So a command that ends before anyone can attach looks the same as if the viewer had been attached. The *shim* is the
-//! process that owned the terminal.
+//! Serves a client that attaches to a runner that has already ended: sends the recorded output, then the exit status. So a command that
+//! ends before anyone can attach looks the same as if the client had been attached all along.
+//!
+//! Such a client is called a *viewer*. The *shim* is the process that owned the runner's terminal.
 
 use std::time::Duration;
 
@@ -20,10 +21,10 @@ const TAIL_LINES: u64 = 1000;
 
 /// How long to wait for the exit record. If the shim died, the agent writes the record only after its attempts to reconnect have
 /// failed.
-const END_TIMEOUT: Duration = Duration::from_secs(20);
-const END_POLL: Duration = Duration::from_millis(50);
+const EXIT_RECORD_TIMEOUT: Duration = Duration::from_secs(20);
+const EXIT_RECORD_POLL: Duration = Duration::from_millis(50);
 
-/// Serves a viewer that wants to see `key` from `offset`.
+/// Serves a viewer that wants to see the output of the runner `key` from the byte `offset` on.
 pub(super) async fn serve(
     key: &RunnerKey,
     offset: Option<u64>,
@@ -36,7 +37,7 @@ pub(super) async fn serve(
     replay(key, offset, end, writer, dir).await
 }
 
-/// Serves the rest to a viewer whose shim exited while it was lagging.
+/// Sends the remaining output to a viewer that had not received all of it when the shim exited.
 pub(super) async fn finish(
     key: &RunnerKey,
     offset: Option<u64>,
@@ -47,16 +48,17 @@ pub(super) async fn finish(
         loop {
             match exit_record(dir, key) {
                 Some(end) => return end,
-                None => tokio::time::sleep(END_POLL).await,
+                None => tokio::time::sleep(EXIT_RECORD_POLL).await,
             }
         }
     };
     let lost =
         |_| StreamFailure::refused("internal", "the runner's shim is gone and its end is not recorded yet");
-    let end = tokio::time::timeout(END_TIMEOUT, recorded).await.map_err(lost)?;
+    let end = tokio::time::timeout(EXIT_RECORD_TIMEOUT, recorded).await.map_err(lost)?;
     replay(key, offset, end, writer, dir).await
 }
 
+/// Sends the recorded output from `offset` on, and then the exit status from `end`, the final report about the runner.
 async fn replay(
     key: &RunnerKey,
     offset: Option<u64>,
@@ -82,11 +84,12 @@ async fn send(writer: &mut Writer, message: Response) -> Result<(), StreamFailur
     writer.write(Reply::Attach(v1::AttachResponse { message: Some(message) })).await
 }
 
+/// Reads the final report about the runner from disk. A runner that ended without ever starting has a record of a different kind.
 fn exit_record(dir: &DataDir, key: &RunnerKey) -> Option<v1::Observation> {
     read_unstarted_exit(dir, key).or_else(|| exit::read(&dir.runner(key)).ok()??.observation)
 }
 
-/// The part of a chunk at or after `from`.
+/// The part of a chunk at or after the byte offset `from`.
 fn output_from(mut chunk: v1::ReadLogsResponse, from: u64) -> Option<v1::AttachOutput> {
     let skip = usize::try_from(from.saturating_sub(chunk.offset)).unwrap_or(usize::MAX);
     if skip >= chunk.data.len() {

@@ -15,13 +15,14 @@ use crate::epoch::{Epoch, RunnerKey};
 pub enum Effect {
     /// Send a message on the current link. Without a link the message is dropped, so only periodic messages are sent this way.
     Send(Box<v1::agent_message::Message>),
-    /// Create an empty directory for each key, then sync the Raft index `seen` to disk. Answered for each key by
-    /// [`RunnerEvent::IntentRecorded`] or [`RunnerEvent::IntentFailed`].
+    /// Create an empty directory for each key, then sync to disk `seen`, the Raft index up to which the agent has seen start requests.
+    /// Answered for each key by [`RunnerEvent::IntentRecorded`] or [`RunnerEvent::IntentFailed`].
     RecordIntents { keys: Vec<RunnerKey>, seen: Epoch },
-    /// Start the shim. Answered by [`RunnerEvent::Observed`], [`RunnerEvent::EndedUnstarted`] or [`RunnerEvent::StartDeferred`].
+    /// Start the shim, with a first `deadline` (see [`Effect::SetDeadline`]). Answered by [`RunnerEvent::Observed`],
+    /// [`RunnerEvent::EndedUnstarted`] or [`RunnerEvent::StartDeferred`].
     Spawn { key: RunnerKey, start: Box<v1::RunnerStart>, deadline: Deadline },
-    /// Send the shim the time at which it must have killed its runner (rules P5, P11 in docs/protocol.md). The shim accepts an earlier
-    /// time than it has only with `lower` (rule P13). Answered by [`RunnerEvent::LeaseReported`].
+    /// Send the shim the time by which it must have killed its runner, unless a later time follows (rules P5, P11 in docs/protocol.md).
+    /// The shim moves its deadline to an earlier time only if `lower` is set (rule P13). Answered by [`RunnerEvent::LeaseReported`].
     SetDeadline { key: RunnerKey, deadline: Deadline, lower: bool },
     /// Stop the runner with SIGINT, SIGTERM and SIGKILL in turn; `force` goes straight to SIGKILL. Idempotent.
     Stop { key: RunnerKey, force: bool, reason: String },
@@ -54,7 +55,7 @@ pub struct FailoverRequest {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailoverCause {
     /// The node does not answer lease renewals. The failover is cancelled if it answers before the agent has introduced itself on a new
-    /// connection. The same node is dialled too: it may have been restarted, which QUIC notices late.
+    /// connection. The silent node is dialled again along with the others: it may have been restarted, which QUIC notices late.
     Unresponsive,
     /// The node has no leader and advises the agent to leave. The agent switches only when another node has answered a lease renewal.
     NoLeader,

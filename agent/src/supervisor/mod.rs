@@ -4,11 +4,15 @@
 //! [`on_halt`], and executes the effects that they return. It pulls reports with [`Core::take_observed`] whenever the *link*, the
 //! connection to a node, has capacity. Only the latest report about each runner is kept, so reports never queue up.
 //!
-//! Every request and report names a runner and an *epoch* (one start of that runner, named by the Raft index that placed it), and may
-//! be repeated safely. The agent records a *start intent* on disk before it spawns the runner's *shim*, the process that owns its
-//! terminal. An epoch that has ended is never started again (rule P2 in docs/protocol.md), and its end is reported until the cluster
-//! acknowledges it; then it is *settled*. A node's list of desired runners stops an unlisted runner only if the node can have known it
-//! (rule P14).
+//! An *epoch* is one start of a runner. It is named by the index of the Raft entry that placed the runner, so the type `Epoch` also
+//! serves for any Raft index. Every request and report names a runner and an epoch, and may be repeated safely.
+//!
+//! A *shim* is the process that owns a runner's terminal. The agent records a *start intent* on disk before it spawns the shim. An epoch
+//! that has ended is never started again (rule P2 in docs/protocol.md). Its end is reported until the cluster acknowledges it; then the
+//! epoch is *settled*.
+//!
+//! Nodes send lists of the runners that should run here, the *desired* runners. A runner that is missing from such a list is stopped
+//! only if the node can have known about that runner (rule P14).
 
 mod deadline;
 mod desired;
@@ -58,11 +62,12 @@ pub const STARTS_MAX: usize = 16;
 /// The most reports in one frame. Each takes at most about 400 bytes, far below the frame's limit; the next frame follows at once.
 pub const REPORTS_PER_FRAME: usize = 1000;
 
-/// How often a start that lacked disk or processes is tried again: 2 s, in ns.
+/// How often a *postponed* start, one that lacked disk space or processes, is tried again: 2 s, in ns.
 const START_RETRY_NS: u64 = 2_000_000_000;
 
-/// The most leftover processes (those that could not be killed) named in one report, and the most characters of any text in it.
+/// The most leftover processes that one report names. A leftover is a process that could not be killed.
 const LEFTOVERS_MAX: usize = 8;
+/// The most characters of any text in a report.
 const TEXT_CHARS_MAX: usize = 200;
 
 /// The largest encoded list of reports that is sent in full. The rest of the frame is left for the other fields of the message.
@@ -110,7 +115,9 @@ pub struct Core {
     seen: Epoch,
     /// An unknown epoch up to this index is never started: it has been here before, and its directory was removed.
     forgotten_up_to: Epoch,
+    /// The epochs that are not settled.
     runners: BTreeMap<RunnerKey, RunnerEntry>,
+    /// The settled epochs whose directory is still on disk.
     settled: BTreeSet<RunnerKey>,
     /// The runners whose report has changed since it was last sent.
     dirty: BTreeSet<RunnerKey>,
@@ -120,9 +127,12 @@ pub struct Core {
     starting: usize,
     /// The part received so far of a list of desired runners that spans several frames.
     partial: Option<desired::PartialSet>,
+    /// The state of the link, and of the lease renewals that tell the cluster that this host is alive.
     lease: Lease,
     disk_full: bool,
+    /// When postponed starts are next tried, in ns of CLOCK_BOOTTIME.
     next_retry_ns: u64,
+    /// Set once the agent has been told to stop all runners and exit.
     halt: Option<halt::Halt>,
 }
 
@@ -223,7 +233,8 @@ impl Core {
     pub fn next_tick_ns(&self) -> u64 {
         let postponed = self.runners.values().any(|entry| entry.phase == Phase::Postponed);
         let retry_ns = if postponed { self.next_retry_ns } else { u64::MAX };
-        self.lease.next_ns(!self.runners.is_empty()).min(retry_ns)
+        let has_runners = !self.runners.is_empty();
+        self.lease.next_ns(has_runners).min(retry_ns)
     }
 
     /// The reports about all epochs that are not settled. The list must fit in one frame, so if it is too large, all reports are

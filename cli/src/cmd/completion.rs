@@ -42,6 +42,8 @@ pub(crate) fn run(args: &CompletionArgs) -> Result<ExitCode> {
     let shells = Shells::builtins();
     let shell = shells.completer(name).ok_or_else(failure)?;
     let mut script = Vec::new();
+    // The arguments: the environment variable that asks for candidates, the name for the script, the command to complete, and the
+    // program that the script calls, which is this one as the user called it.
     shell.write_registration("COMPLETE", "stratavore", "stratavore", program::called(), &mut script)?;
     view::print(&String::from_utf8(script).map_err(|error| failure().cause(error.to_string()))?)?;
     OK

@@ -170,9 +170,9 @@ pub(crate) async fn run(app: &App, mut args: LaunchArgs) -> Result<ExitCode> {
         return Box::pin(schedules::create(app, &args.when, args.request_id, request(app, &args).await?))
             .await;
     }
-    let attached = attaches(app, &args);
+    let should_attach = attaches(app, &args);
     let answer = commit(app, &args).await?;
-    finish(app, answer, attached).await
+    finish(app, answer, should_attach).await
 }
 
 /// Whether the command attaches to the runner after launching it.
@@ -197,27 +197,31 @@ pub(crate) async fn commit(app: &App, args: &LaunchArgs) -> Result<LaunchRunners
     send(app, &format!("launch in {}", args.project), args.request_id, &request(app, args).await?).await
 }
 
+/// Builds the launch request. Its request id stays empty until [`send`] fills it in.
 pub(super) async fn request(app: &App, args: &LaunchArgs) -> Result<LaunchRunnersRequest> {
     let window = raw::window_size().filter(|_| attaches(app, args) && args.has_terminal());
     let mut spec = spec(args, window.unwrap_or_default())?;
     spec.god = god_reason(app)?;
     if let Some(from) = &args.session.from {
+        // The launch carries the settings of `.stratavore.yaml`. With `--god`, a file that cannot be read is ignored.
         spec.file = match tuning::read(&crate::session::tree::uploadable_directory(from)?) {
             Err(_) if !spec.god.is_empty() => None,
             file => Some(tuning::to_proto(file?)),
         };
     }
-    // The terminal's variables are left out with `--request-id`, because a request that is repeated from another terminal must be
-    // identical.
+    // Pass on this terminal's `TERM` and `COLORTERM`. They are left out with `--request-id`, because a request that is repeated from
+    // another terminal must be identical.
     if window.is_some() && args.request_id.is_none() {
         spec.env.splice(..0, kind::variables(crate::session::variable));
     }
-    let kind = Box::pin(session_args::prepare_session(app, args, &mut spec)).await?;
-    // If the project is missing, skip this so that the launch itself reports that error.
+    let agent_kind = Box::pin(session_args::prepare_session(app, args, &mut spec)).await?;
+    // Apply the options that tune the coding agent. If the project is missing, skip this so that the launch itself reports
+    // that error.
     if args.tuning.needs_agent() && crate::read::project_for_launch(app, &args.project).await?.is_some() {
-        args.tuning.apply(kind, &mut spec)?;
+        args.tuning.apply(agent_kind, &mut spec)?;
     }
-    if kind != stratavore_adapter::Kind::Command && args.on_disconnect.is_none() {
+    // Unlike a plain command, a coding agent by default continues on another host when its own loses contact.
+    if agent_kind != stratavore_adapter::Kind::Command && args.on_disconnect.is_none() {
         spec.set_on_disconnect(v1::OnDisconnect::Stop);
     }
     Ok(LaunchRunnersRequest {
@@ -240,7 +244,8 @@ pub(super) fn god_reason(app: &App) -> Result<String> {
     }
 }
 
-/// Sends a launch request, and checks that the node has honoured its isolation and placement options.
+/// Sends a launch request, and checks that the node has honoured its isolation and placement options. `operation` names the
+/// action in error messages, and `id` is the request id that the user gave, if any.
 ///
 /// # Errors
 /// Fails when the cluster refuses the request or cannot be reached.
@@ -274,16 +279,20 @@ pub(crate) async fn send(
     }
 }
 
-/// Prints the launched runners, or attaches to the only one if `attached` is set.
+/// Prints the launched runners, or attaches to the only one if `should_attach` is set.
 ///
 /// # Errors
 /// Fails when stdout is closed, or when the attach fails.
-pub(crate) async fn finish(app: &App, answer: LaunchRunnersResponse, attached: bool) -> Result<ExitCode> {
+pub(crate) async fn finish(
+    app: &App,
+    answer: LaunchRunnersResponse,
+    should_attach: bool,
+) -> Result<ExitCode> {
     let queued = &answer.queued_reason;
     if let Some(runner) = answer.runners.first().filter(|_| queued == "no_host") {
         explain::print_install_hint(runner);
     }
-    if attached && let [runner] = answer.runners.as_slice() {
+    if should_attach && let [runner] = answer.runners.as_slice() {
         if !queued.is_empty() {
             view::print_message(&format!(
                 "{} waits: {queued}; why: stratavore explain {}",
@@ -293,7 +302,8 @@ pub(crate) async fn finish(app: &App, answer: LaunchRunnersResponse, attached: b
         let attach = Box::pin(attach::to_launched(app, runner, !queued.is_empty()));
         return attach.await.inspect(|_| tuning::repeat_warnings());
     }
-    view::runner::print(app.output(), &answer.runners, false)?;
+    let verbose = false;
+    view::runner::print(app.output(), &answer.runners, verbose)?;
     if !queued.is_empty() && app.output() == Output::Table {
         let waiting =
             answer.runners.iter().find(|runner| !runner.reason.is_empty()).or_else(|| answer.runners.first());
@@ -303,6 +313,7 @@ pub(crate) async fn finish(app: &App, answer: LaunchRunnersResponse, attached: b
     OK
 }
 
+/// Converts the arguments to the description of a runner. The fields that need I/O are left empty for [`request`] to fill in.
 pub(super) fn spec(args: &LaunchArgs, window: v1::WindowSize) -> Result<RunnerSpec> {
     args.tuning.check()?;
     let restart = match args.restart {
@@ -351,7 +362,7 @@ pub(super) fn spec(args: &LaunchArgs, window: v1::WindowSize) -> Result<RunnerSp
         isolation: isolation::to_proto(args.isolation),
         max_runtime_ms: args
             .max_runtime
-            .map_or(0, |most| u64::try_from(most.as_millis()).unwrap_or(u64::MAX)),
+            .map_or(0, |limit| u64::try_from(limit.as_millis()).unwrap_or(u64::MAX)),
         session: None,
         constraints: args.constraints.to_proto(),
     })

@@ -41,8 +41,8 @@ impl PullArgs {
 
 pub(crate) async fn run(app: &App, args: PullArgs) -> Result<ExitCode> {
     let here = std::env::current_dir().map_err(cannot("tell the present directory"))?;
-    let (summary_text, fields) = Box::pin(pull_session(app, &here, args)).await?;
-    view::session::print_outcome(app.output(), "Pulled", &summary_text, fields)?;
+    let (sentence, fields) = Box::pin(pull_session(app, &here, args)).await?;
+    view::session::print_outcome(app.output(), "Pulled", &sentence, fields)?;
     OK
 }
 
@@ -55,10 +55,11 @@ pub(super) async fn pull_session(
 ) -> Result<(String, serde_json::Value)> {
     let session = session::get(app, &args.session).await?;
     let mut content = content::read_fresh(app, &session, args.conversation).await?;
-    let (mut summary_text, mut fields) = (
+    let (mut clauses, mut fields) = (
         Vec::new(),
         json!({"session": session.id, "branch": null, "commit": null, "directory": null, "resume": null}),
     );
+    // With `--conversation`, a session without a checkpoint is no error: only the conversation is pulled.
     if !(args.conversation && content.checkpoints.is_empty()) {
         let checkpoint = content.checkpoint_of_turn(&session, None)?.checkpoint.clone();
         let changed = format!(
@@ -70,28 +71,30 @@ pub(super) async fn pull_session(
         if is_in_git
             && let Some(pulled) = as_branch(app, &session, checkpoint.clone(), here, args.branch).await?
         {
-            summary_text
-                .push(format!("branch {} has the work of {}: {changed}", pulled.branch, session.name));
+            clauses.push(format!("branch {} has the work of {}: {changed}", pulled.branch, session.name));
             (fields["branch"], fields["commit"]) = (pulled.branch.into(), pulled.commit.into());
         } else {
             let dir = args.into.unwrap_or_else(|| unused_sibling(here, &session.name));
             tree::restore(app, &session, checkpoint, &dir).await?;
-            summary_text.push(format!("{} has the work of {}: {changed}", dir.display(), session.name));
+            clauses.push(format!("{} has the work of {}: {changed}", dir.display(), session.name));
             fields["directory"] = dir.to_string_lossy().into();
         }
     }
     if args.conversation {
+        // These are the agent program's transcript files.
         let files = std::mem::take(&mut content.files)
             .into_iter()
             .map(|(name, text)| (name, text.into_bytes()))
             .collect();
+        // `own_id` is the agent program's own id for the conversation.
         let own_id = session::summary(&session::get(app, &session.id).await?).own_id;
         let conversation = Conversation { kind: session::kind(&session), own_id, files };
+        // `variable` reads environment variables. The result is the command that resumes the conversation.
         let command = conversation.install(&variable, here).map_err(cannot("bring the conversation"))?;
-        summary_text.push(format!("the conversation goes on here with: {command}"));
+        clauses.push(format!("the conversation goes on here with: {command}"));
         fields["resume"] = command.into();
     }
-    Ok((summary_text.join("; "), fields))
+    Ok((clauses.join("; "), fields))
 }
 
 /// Creates a branch from the checkpoint. Returns `None` if `repository` is not a Git repository.
@@ -102,6 +105,7 @@ pub(crate) async fn as_branch(
     repository: &Path,
     branch: Option<String>,
 ) -> Result<Option<Pulled>> {
+    // A vault is a store of Git objects. This temporary one receives the checkpoint.
     let (scratch, repository) = (TempVault::new()?, repository.to_owned());
     // Reuse the objects that the local repository already has. If that fails, they are all downloaded instead.
     scratch.vault.borrow_from(&repository).ok();

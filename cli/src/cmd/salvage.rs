@@ -1,6 +1,9 @@
-//! The `salvage` command, which finds and recovers file changes that no running session has. There are three sources: a session
-//! without a runner ("resting"), changes that a disconnected host made after the session had continued elsewhere ("late"), and
-//! the files from before a `rewind` ("rewound"). Each is stored as a checkpoint, a saved state of the session's files.
+//! The `salvage` command, which finds and recovers file changes that no running session has. Each find is an *item*, and is
+//! stored as a checkpoint: a saved state of the session's files. Items have three sources:
+//!
+//! - "resting": the files of a session that has no runner.
+//! - "late": changes that a disconnected host made after the session had continued elsewhere.
+//! - "rewound": the files from before a `rewind`.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -52,12 +55,16 @@ enum Action {
 
 #[derive(Debug, Serialize)]
 struct Item {
+    /// The item's name: the session's short id, followed by `@late-EPOCH`, `@rewind-N` or nothing.
     item: String,
+    /// The session's id.
     session: String,
+    /// The session's name.
     name: String,
     /// The source of the item: "resting", "late" or "rewound".
     why: &'static str,
     files_changed: u32,
+    /// When the checkpoint was taken, in RFC 3339 format.
     taken_at: Option<String>,
     /// A hint at the content: the agent's last sentence, or the turn after which the files were rewound.
     last: String,
@@ -93,14 +100,14 @@ pub(crate) async fn run(app: &App, args: SalvageArgs) -> Result<ExitCode> {
     OK
 }
 
-async fn list(app: &App, only: Option<String>) -> Result<()> {
-    let sessions = match &only {
+async fn list(app: &App, only_session: Option<String>) -> Result<()> {
+    let sessions = match &only_session {
         Some(name) => vec![session::get(app, name).await?],
         None => session::list(app, ListSessionsRequest::default()).await?.0,
     };
     let mut all = Vec::new();
     for session in &sessions {
-        all.extend(items(app, session, only.is_some()).await?);
+        all.extend(items(app, session, only_session.is_some()).await?);
     }
     view::list(app.output(), "SalvageList", all.iter().collect(), || {
         let mut table = Table::new(&["ITEM", "SESSION", "WHY", "FILES", "TAKEN", "LAST"]);
@@ -115,9 +122,10 @@ async fn list(app: &App, only: Option<String>) -> Result<()> {
 /// Lists a session's items. Late and rewound items require reading the session's stored records, which is done only if the
 /// session's summary says that there are some, or if `always_read_records` is set.
 async fn items(app: &App, session: &Session, always_read_records: bool) -> Result<Vec<Item>> {
-    let (summary, short) = (session::summary(session), view::session::short_id(session));
+    let (summary, short_id) = (session::summary(session), view::session::short_id(session));
+    // A `Mark` is the stored record of a checkpoint. Without one, the item describes the newest checkpoint, from the summary.
     let item = |suffix: String, why, end, mark: Option<&Mark>, last| Item {
-        item: format!("{short}{suffix}"),
+        item: format!("{short_id}{suffix}"),
         session: session.id.clone(),
         name: session.name.clone(),
         why,
@@ -132,10 +140,11 @@ async fn items(app: &App, session: &Session, always_read_records: bool) -> Resul
     if !session.live && summary.files_changed > 0 {
         all.push(item(String::new(), "resting", None, None, summary.last_sentence.clone()));
     }
+    // `apart` says that the session has late or rewound items.
     if summary.apart || always_read_records {
         for mut late in content::read_late(app, session).await? {
             let suffix = format!("@late-{}", view::event::epoch_text(&names::epoch(late.end.epoch)));
-            let last = late.messages.pop().map(|said| said.text).unwrap_or_default();
+            let last = late.messages.pop().map(|message| message.text).unwrap_or_default();
             all.push(item(
                 suffix,
                 "late",
@@ -144,7 +153,8 @@ async fn items(app: &App, session: &Session, always_read_records: bool) -> Resul
                 last,
             ));
         }
-        let marks = content::read(app, session, false).await?.checkpoints;
+        let with_transcript_files = false;
+        let marks = content::read(app, session, with_transcript_files).await?.checkpoints;
         for (n, (end, mark)) in (1..).zip(marks.iter().filter(|(_, mark)| mark.why == Why::BeforeRewind)) {
             all.push(item(
                 format!("@rewind-{n}"),
@@ -158,11 +168,13 @@ async fn items(app: &App, session: &Session, always_read_records: bool) -> Resul
     Ok(all)
 }
 
+/// Resolves an item's name to its session and to its position in the session's stored records.
 async fn find(app: &App, item: &str) -> Result<(Session, Point)> {
     let (name, suffix) = item.split_at(item.find('@').unwrap_or(item.len()));
     let session = session::get(app, name).await?;
+    let with_transcript_files = false;
     let end = match suffix {
-        "" => Some(content::read_fresh(app, &session, false).await?.end),
+        "" => Some(content::read_fresh(app, &session, with_transcript_files).await?.end),
         _ => items(app, &session, true)
             .await?
             .into_iter()

@@ -36,14 +36,14 @@ const STABLE_RUN_TIME: Duration = Duration::from_secs(20);
 /// The exit code of an agent whose host was removed.
 const AGENT_REMOVED: i32 = 20;
 
-/// Runs the supervisor until a signal ends it.
+/// Runs the supervisor until a signal ends it. `state_dir` is the directory that holds the local cluster.
 ///
 /// # Errors
 /// Fails when there is no local cluster, or when the record cannot be written.
-pub(crate) async fn run(state: &std::path::Path) -> Result<ExitCode> {
+pub(crate) async fn run(state_dir: &std::path::Path) -> Result<ExitCode> {
     // Detach from the terminal and the process group of `up`. This fails only if the process is already a group leader.
     setsid().ok();
-    let layout = Layout::at(state);
+    let layout = Layout::at(state_dir);
     let mut supervisor = Supervisor::new(layout, LogFormat::Json)?;
     supervisor.supervise().await
 }
@@ -56,7 +56,7 @@ struct Backoff {
 
 impl Backoff {
     /// Returns the pause before the next start, for a member that died after running for `ran`.
-    fn after(&mut self, ran: Duration) -> Duration {
+    fn next_pause(&mut self, ran: Duration) -> Duration {
         self.deaths = if ran >= STABLE_RUN_TIME { 0 } else { self.deaths };
         let pause = PAUSE_MIN.saturating_mul(1 << self.deaths.min(16));
         self.deaths += 1;
@@ -68,6 +68,7 @@ impl Backoff {
 #[derive(Debug, Default)]
 struct MemberState {
     backoff: Backoff,
+    /// When the member was started or adopted. It is `None` while the member does not run.
     started: Option<Instant>,
     /// When to start the member. It is `None` while the member runs or must not be started.
     start_at: Option<TokioInstant>,
@@ -75,6 +76,7 @@ struct MemberState {
 
 /// Starts the members, and restarts them when they die.
 pub(crate) struct Supervisor {
+    /// The paths of the local cluster's files.
     layout: Layout,
     programs: Programs,
     record: Record,
@@ -122,10 +124,12 @@ impl Supervisor {
         self.adopt_or_schedule();
         self.save()?;
         loop {
-            let next = self.states.values().filter_map(|state| state.start_at).min();
+            let next_start = self.states.values().filter_map(|state| state.start_at).min();
             tokio::select! {
                 Some(name) = self.exits.next(), if !self.exits.is_empty() => self.handle_exit(&name),
-                () = sleep_until(next.unwrap_or_else(TokioInstant::now)), if next.is_some() => self.start_due(),
+                () = sleep_until(next_start.unwrap_or_else(TokioInstant::now)), if next_start.is_some() => {
+                    self.start_due();
+                }
                 _ = wakeups.recv() => {
                     // `up` sends SIGUSR1 while a user is waiting, so start the members now and reset their backoff.
                     self.adopt_or_schedule();
@@ -139,13 +143,16 @@ impl Supervisor {
     /// Adopts the members that are running, and schedules an immediate start for the others that have joined the cluster.
     fn adopt_or_schedule(&mut self) {
         let members: Vec<Member> = self.record.members().cloned().collect();
+        // `down` leaves this marker if no node could record that it stopped the runners. No agent may start until `up` has reported
+        // that, because restart policies would bring those runners back.
         let has_unreported_stop = self.layout.unreported_stop_marker().exists();
         for member in members {
             let running = self.states.get(&member.name).is_some_and(|state| state.started.is_some());
             if running {
                 continue;
             }
-            let joined = match member.ports {
+            // Only nodes have ports; a member without them is an agent.
+            let may_start = match member.ports {
                 Some(_) => self.layout.is_initialised(&member.name),
                 None => self.layout.has_joined(&member.name) && !has_unreported_stop,
             };
@@ -160,7 +167,7 @@ impl Supervisor {
                         name
                     }));
                 }
-                None => state.start_at = (joined && !member.is_removed()).then(TokioInstant::now),
+                None => state.start_at = (may_start && !member.is_removed()).then(TokioInstant::now),
             }
         }
     }
@@ -189,7 +196,7 @@ impl Supervisor {
             }
             Err(error) => {
                 view::print_message(&format!("{name} cannot be started: {error}"));
-                state.start_at = Some(TokioInstant::now() + state.backoff.after(Duration::ZERO));
+                state.start_at = Some(TokioInstant::now() + state.backoff.next_pause(Duration::ZERO));
             }
         }
     }
@@ -202,7 +209,7 @@ impl Supervisor {
                 "{name} was removed from the cluster and is not started again"
             ));
         }
-        let pause = state.backoff.after(ran);
+        let pause = state.backoff.next_pause(ran);
         state.start_at = Some(TokioInstant::now() + pause);
         view::print_message(&format!("{name} has ended; it is started again in {pause:?}"));
     }
@@ -252,10 +259,10 @@ mod tests {
     #[test]
     fn the_restart_pause_grows_to_a_limit_and_resets_after_a_stable_run() {
         let mut backoff = Backoff::default();
-        let pauses: Vec<Duration> = (0..12).map(|_| backoff.after(Duration::from_secs(1))).collect();
+        let pauses: Vec<Duration> = (0..12).map(|_| backoff.next_pause(Duration::from_secs(1))).collect();
         assert_eq!(pauses[0], PAUSE_MIN);
         assert!(pauses.windows(2).all(|pair| pair[0] <= pair[1]));
         assert_eq!(*pauses.last().unwrap(), PAUSE_MAX);
-        assert_eq!(backoff.after(STABLE_RUN_TIME), PAUSE_MIN);
+        assert_eq!(backoff.next_pause(STABLE_RUN_TIME), PAUSE_MIN);
     }
 }

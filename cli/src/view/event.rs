@@ -1,5 +1,5 @@
-//! Prints events, each as a line of text or as one JSON object. An event's id consists of the cluster's incarnation (a number
-//! that each restore from a backup raises), the Raft log index, and the event's ordinal within that log entry. An epoch
+//! Prints events, each as a line of text or as one JSON object. An event's id consists of the cluster's incarnation, the Raft
+//! log index, and the event's ordinal within that log entry. The incarnation is a number that each restore from a backup raises. An epoch
 //! identifies one start of a runner.
 
 use serde::Serialize;
@@ -92,6 +92,7 @@ pub(super) fn narrow(unix_ms: i64, style: anstyle::Style, title: &str, text: &st
     let when = jiff::Timestamp::from_millisecond(unix_ms).unwrap_or_default().strftime("%F %TZ").to_string();
     let title = format!("{:<16}", filter::one_line(title));
     let indent = when.len() + 4;
+    // The first line has less room than the others, because it follows the title.
     let lines =
         fold(text, columns.saturating_sub(indent + table::width(&title)), columns.saturating_sub(indent));
     format!("{when}  {}  {}\n", paint(style, &title), lines.join(&format!("\n{:indent$}", "")))
@@ -100,15 +101,13 @@ pub(super) fn narrow(unix_ms: i64, style: anstyle::Style, title: &str, text: &st
 /// Summarises an event, as in `web-1 on alpha: exited`. If a person caused the event, their name is added.
 fn summary(event: &v1::Event) -> String {
     let name = [&event.runner_name, &event.runner, &event.project].into_iter().find(|name| !name.is_empty());
-    let joined = |parts: &[&str], by: &str| {
-        Vec::from_iter(parts.iter().copied().filter(|part| !part.is_empty())).join(by)
+    let joined = |parts: &[&str], separator: &str| {
+        Vec::from_iter(parts.iter().copied().filter(|part| !part.is_empty())).join(separator)
     };
     let about = joined(&[name.map_or("", String::as_str), &event.host], " on ");
     let person = event.actor.strip_prefix("user/").map(|name| format!("(by {name})")).unwrap_or_default();
-    joined(
-        &[if event.abandoned { ABANDONED } else { "" }, &joined(&[&about, &event.reason], ": "), &person],
-        " ",
-    )
+    let abandoned_label = if event.abandoned { ABANDONED } else { "" };
+    joined(&[abandoned_label, &joined(&[&about, &event.reason], ": "), &person], " ")
 }
 
 /// Builds the table of events that `describe` prints below a runner's details.

@@ -8,7 +8,7 @@ use crate::errors::{Exit, Failure, Result};
 /// The version of the JSON output. Within a version, fields may be added, but none may change or disappear.
 pub(crate) const API_VERSION: &str = "stratavore.v1";
 
-/// `{"apiVersion":"stratavore.v1","kind":"RunnerList","items":[…]}`.
+/// A list in its envelope: `{"apiVersion":"stratavore.v1","kind":"RunnerList","items":[…]}`.
 #[derive(Debug, Serialize)]
 pub(crate) struct List<T> {
     #[serde(rename = "apiVersion")]
@@ -24,7 +24,7 @@ impl<T: Serialize> List<T> {
     }
 }
 
-/// `{"apiVersion":"stratavore.v1","kind":"Status",…}`: one object with its own fields.
+/// One object, whose fields follow those of the envelope: `{"apiVersion":"stratavore.v1","kind":"Status",…}`.
 #[derive(Debug, Serialize)]
 pub(crate) struct Object<T> {
     #[serde(rename = "apiVersion")]
@@ -41,7 +41,7 @@ impl<T: Serialize> Object<T> {
     }
 }
 
-/// Prints a complete result as indented JSON, or in the format that `-o` derives from JSON.
+/// Prints a complete result as indented JSON. If the option `-o` names another format, the JSON is converted to that.
 ///
 /// # Errors
 /// Fails when stdout is closed.
@@ -53,7 +53,7 @@ pub(crate) fn print<T: Serialize>(value: &T) -> Result<()> {
     )
 }
 
-/// Prints one record of a stream as JSON on one line, or in the format that `-o` derives from JSON.
+/// Prints one record of a stream as JSON on one line. If the option `-o` names another format, the JSON is converted to that.
 ///
 /// # Errors
 /// Fails when stdout is closed.

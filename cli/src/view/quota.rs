@@ -25,6 +25,7 @@ pub(super) fn quota_json(quota: &v1::Quota) -> Value {
     json!({"name": quota.name, "scope": quota.scope, "limit": quota.limit, "used": quota.used})
 }
 
+/// Formats thousandths of a CPU core as a number of cores, without trailing zeros.
 pub(super) fn cores(milli: u64) -> String {
     format!("{}.{:03}", milli / 1000, milli % 1000).trim_end_matches('0').trim_end_matches('.').to_owned()
 }
@@ -48,6 +49,7 @@ pub(crate) fn print(output: Output, answer: &v1::ListProjectsResponse) -> Result
         let global: Vec<_> = answer.global_quotas.iter().map(quota_json).collect();
         return json::print(&ListWithExtra { list, rest: json!({"global_quotas": global}) });
     }
+    // A complete table never truncates cells or drops columns.
     let mut table = Table::new(&["PROJECT", "QUOTA", "USED", "LIMIT"]).complete(true);
     answer.global_quotas.iter().for_each(|quota| table.row(row("(global)", quota)));
     for project in &answer.projects {
@@ -65,14 +67,15 @@ pub(crate) fn print(output: Output, answer: &v1::ListProjectsResponse) -> Result
 }
 
 fn row(project: &str, quota: &v1::Quota) -> Vec<Cell> {
-    let shown = |amount: u64| match quota.name.as_str() {
+    let format_amount = |amount: u64| match quota.name.as_str() {
         "max-cpu" => cores(amount),
         "max-memory" => memory(amount),
         _ => amount.to_string(),
     };
-    let used = Cell::styled(if quota.used >= quota.limit { CAUTION } else { PLAIN }, shown(quota.used));
+    let style = if quota.used >= quota.limit { CAUTION } else { PLAIN };
+    let used = Cell::styled(style, format_amount(quota.used));
     let source = if quota.scope == "file" { " (.stratavore.yaml)" } else { "" };
-    vec![project.into(), quota.name.as_str().into(), used, (shown(quota.limit) + source).into()]
+    vec![project.into(), quota.name.as_str().into(), used, (format_amount(quota.limit) + source).into()]
 }
 
 pub(crate) fn sum(all: impl Iterator<Item = Resources>) -> Resources {
@@ -90,6 +93,7 @@ pub(crate) fn sum(all: impl Iterator<Item = Resources>) -> Resources {
 /// Fails when stdout is closed.
 pub(crate) fn print_resources(output: Output, projects: &[v1::Project], offered: Resources) -> Result<()> {
     let reserved = |project: &v1::Project| project.reserved.unwrap_or_default();
+    // Only runners that are placed on a host reserve anything; the others are waiting.
     let waiting =
         |project: &v1::Project| u64::from(project.runners).saturating_sub(reserved(project).runners);
     if output == Output::Json {
@@ -108,9 +112,10 @@ pub(crate) fn print_resources(output: Output, projects: &[v1::Project], offered:
         });
     }
     let mut table = Table::new(&["PROJECT", "PLACED", "WAITING", "SLOTS", "CPU", "MEMORY"]).complete(true);
-    let mut add = |name: &str, counts: Option<u64>, resources: Resources| {
+    // Without `waiting`, the columns PLACED and WAITING stay empty.
+    let mut add_row = |name: &str, waiting: Option<u64>, resources: Resources| {
         let [placed, waiting] =
-            counts.map(|waiting| [resources.runners, waiting].map(|n| n.to_string())).unwrap_or_default();
+            waiting.map(|waiting| [resources.runners, waiting].map(|n| n.to_string())).unwrap_or_default();
         let cells = [
             name.into(),
             placed,
@@ -121,8 +126,8 @@ pub(crate) fn print_resources(output: Output, projects: &[v1::Project], offered:
         ];
         table.row(cells.into_iter().map(Cell::from).collect());
     };
-    projects.iter().for_each(|project| add(&project.name, Some(waiting(project)), reserved(project)));
-    add("(total)", Some(projects.iter().map(waiting).sum()), sum(projects.iter().map(reserved)));
-    add("(ready hosts)", None, offered);
+    projects.iter().for_each(|project| add_row(&project.name, Some(waiting(project)), reserved(project)));
+    add_row("(total)", Some(projects.iter().map(waiting).sum()), sum(projects.iter().map(reserved)));
+    add_row("(ready hosts)", None, offered);
     super::print(&table.render(table::stdout_columns()))
 }

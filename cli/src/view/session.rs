@@ -1,6 +1,6 @@
-//! Prints sessions as a table or as JSON. A session is a coding agent's conversation together with its files (its tree). A turn
-//! is one message and the agent's work on it, and a checkpoint is a saved state of the tree. Text that comes from an agent is
-//! untrusted, so it is filtered before it reaches the terminal.
+//! Prints sessions as a table or as JSON. A session is a coding agent's conversation together with its files, which are called
+//! the tree. A turn is one message and the agent's work on it, and a checkpoint is a saved state of the tree. Text that comes from an
+//! agent is untrusted, so it is filtered before it reaches the terminal.
 
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -21,18 +21,20 @@ const SHORT_ID_CHARS: usize = 8;
 
 /// Converts a session to JSON, in which `null` means unknown or absent.
 pub(crate) fn to_json(session: &Session) -> Value {
+    // The summary is the latest report of the session's host.
     let (session_spec, report) = (spec(session), summary(session));
-    let at = |ms: u64| time::rfc3339(ms.try_into().unwrap_or(0));
+    let timestamp = |ms: u64| time::rfc3339(ms.try_into().unwrap_or(0));
+    // The origin says where the session's first state was copied from. For a fork, its `scope` is the id of the parent session.
     let parent = session_spec.origin.filter(|origin| origin.scope.parse::<uuid::Uuid>().is_ok());
     let tokens =
         json!({"input": report.input_tokens, "output": report.output_tokens, "cache": report.cache_tokens});
     let checkpoint = non_empty(&report.checkpoint).map(|commit| {
         json!({"commit": commit, "turn": report.checkpoint_turn, "bytes": report.checkpoint_bytes,
-            "taken_at": at(report.checkpoint_at_ms), "left_out": report.left_out})
+            "taken_at": timestamp(report.checkpoint_at_ms), "left_out": report.left_out})
     });
     json!({
         "id": session.id, "name": session.name, "project": session.project, "agent": session_spec.agent,
-        "state": session.state, "detail": non_empty(&detail(session)), "until": at(report.until_ms),
+        "state": session.state, "detail": non_empty(&detail(session)), "until": timestamp(report.until_ms),
         "runner": non_empty(&session.runner), "live": session.live, "host": non_empty(&session.host),
         "command": session.spec.as_ref().map(|spec| &spec.command), "own_id": non_empty(&report.own_id),
         "title": non_empty(&report.title), "model": non_empty(&report.model), "turns": report.turns,
@@ -61,7 +63,7 @@ pub(crate) fn print(output: Output, sessions: &[Session]) -> Result<()> {
             table.row(vec![
                 session.name.as_str().into(),
                 short_id(session).into(),
-                state(session),
+                state_cell(session),
                 non_empty(&session.host).map_or_else(|| Cell::styled(QUIET, "-"), Cell::from),
                 time::age(session.active_at_unix_ms).into(),
                 report.turns.to_string().into(),
@@ -92,6 +94,7 @@ pub(crate) fn status_line(session: &Session) -> String {
         .unwrap_or_default()
 }
 
+/// Explains the state: what the session waits for, why it failed, or when it continues. Empty if there is nothing to explain.
 fn detail(session: &Session) -> String {
     let report = summary(session);
     match session.state.as_str() {
@@ -104,7 +107,7 @@ fn detail(session: &Session) -> String {
     }
 }
 
-fn state(session: &Session) -> Cell {
+fn state_cell(session: &Session) -> Cell {
     let style = match session.state.as_str() {
         "working" | "running" => GOOD,
         "waiting" | "parked" | "throttled" | "pending" | "starting" => CAUTION,
@@ -143,6 +146,7 @@ pub(crate) fn details_text(session: &Session) -> String {
         ("runner", session.runner.clone()),
         ("host", session.host.clone()),
         ("tree", report.tree),
+        // A session has ten consecutive ports, starting at `port`.
         (
             "ports",
             text_if(
@@ -161,6 +165,7 @@ pub(crate) fn details_text(session: &Session) -> String {
         ("files changed", report.files_changed.to_string()),
         ("checkpoint", text_if(!report.checkpoint.is_empty(), checkpoint)),
         ("left out", report.left_out.join(", ")),
+        // `apart` says that there are files to salvage: the work of a host that was cut off, or the tree before a rewind.
         ("kept apart", text_if(report.apart, format!("stratavore salvage list {}", session.name))),
         ("last", report.last_sentence),
         ("created", format!("{} ago by {}", time::age(session.created_at_unix_ms), session.created_by)),
@@ -174,7 +179,7 @@ pub(crate) fn details_text(session: &Session) -> String {
     )
 }
 
-/// Formats a conversation for reading.
+/// Formats a conversation for reading. `with_turns` puts a heading before each turn.
 pub(crate) fn transcript(messages: &[TranscriptMessage], with_turns: bool) -> String {
     let (mut text, mut turn) = (String::new(), 0);
     for message in messages {
@@ -192,7 +197,8 @@ pub(crate) fn transcript(messages: &[TranscriptMessage], with_turns: bool) -> St
 
 /// The text without terminal control sequences.
 pub(crate) fn sanitized(text: &[u8]) -> String {
-    let (mut filter, mut out) = (LogFilter::new(false), Vec::new());
+    let keep_colours = false;
+    let (mut filter, mut out) = (LogFilter::new(keep_colours), Vec::new());
     filter.push(text, &mut out);
     filter.finish(&mut out);
     String::from_utf8_lossy(&out).into_owned()

@@ -38,9 +38,13 @@ impl<T: AsRef<str>> From<T> for Cell {
 pub(crate) struct Table {
     headers: Vec<&'static str>,
     rows: Vec<Vec<Cell>>,
+    /// The headers of the columns that are dropped when the terminal is too narrow.
     optional_columns: &'static [&'static str],
+    /// The headers of the columns that only `-o wide` shows.
     wide: &'static [&'static str],
+    /// Whether the last column wraps instead of being truncated.
     wraps: bool,
+    /// Whether nothing may be truncated or dropped; see [`Self::complete`].
     is_complete: bool,
 }
 
@@ -80,22 +84,23 @@ impl Table {
         self.rows.push(cells);
     }
 
-    /// Renders the table. If the terminal width `columns` is given, lines are kept within it as far as possible.
-    pub(crate) fn render(&self, columns: Option<usize>) -> String {
+    /// Renders the table. If `terminal_width` is given, lines are kept within it as far as possible.
+    pub(crate) fn render(&self, terminal_width: Option<usize>) -> String {
         let headers: Vec<Cell> = self.headers.iter().map(|header| Cell::styled(HEAD, header)).collect();
         let lines = || std::iter::once(&headers).chain(&self.rows);
         let widest = |column: usize| lines().map(|line| width(&line[column].text)).max().unwrap_or(0);
+        // The index and the width of each visible column.
         let mut shown: Vec<(usize, usize)> = (0..headers.len())
             .filter(|column| self.is_shown(self.headers[*column]))
             .map(|column| (column, widest(column)))
             .collect();
-        match columns.filter(|columns| total_width(&shown) > *columns) {
+        match terminal_width.filter(|limit| total_width(&shown) > *limit) {
             Some(_) if self.is_complete => return self.render_as_blocks(),
-            Some(columns) => self.fit(&mut shown, columns),
+            Some(limit) => self.fit(&mut shown, limit),
             None => {}
         }
-        let Some((&(last, available), before)) = shown.split_last() else { return String::new() };
-        let next_line = format!("\n{}", " ".repeat(total_width(&shown) - available));
+        let Some((&(last, last_width), before)) = shown.split_last() else { return String::new() };
+        let next_line = format!("\n{}", " ".repeat(total_width(&shown) - last_width));
         let mut out = String::new();
         for line in lines() {
             for &(column, available) in before {
@@ -107,9 +112,9 @@ impl Table {
             out.push_str(&paint(
                 *style,
                 &if self.wraps {
-                    wrap(text, available).join(&next_line)
+                    wrap(text, last_width).join(&next_line)
                 } else {
-                    truncate_to(text, available)
+                    truncate_to(text, last_width)
                 },
             ));
             out.truncate(out.trim_end_matches(' ').len());
@@ -118,12 +123,12 @@ impl Table {
         out
     }
 
-    /// Fits the table into the terminal width `columns`. `shown` holds the index and width of each visible column. It truncates
+    /// Fits the table into `terminal_width`. `shown` holds the index and width of each visible column. This truncates
     /// the last column, then drops optional columns, and then truncates the widest ones. The first column stays whole, because
     /// people copy names from it.
-    fn fit(&self, shown: &mut Vec<(usize, usize)>, columns: usize) {
+    fn fit(&self, shown: &mut Vec<(usize, usize)>, terminal_width: usize) {
         let Some((last, wanted)) = shown.pop() else { return };
-        let available = columns.saturating_sub(wanted.min(WIDTH_MIN) + 2);
+        let available = terminal_width.saturating_sub(wanted.min(WIDTH_MIN) + 2);
         for header in self.optional_columns {
             if total_width(shown) > available {
                 shown.retain(|(column, _)| self.headers[*column] != *header);
@@ -135,7 +140,7 @@ impl Table {
                 _ => break,
             }
         }
-        shown.push((last, columns.saturating_sub(total_width(shown) + 2).max(WIDTH_MIN)));
+        shown.push((last, terminal_width.saturating_sub(total_width(shown) + 2).max(WIDTH_MIN)));
     }
 
     fn render_as_blocks(&self) -> String {

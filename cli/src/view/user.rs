@@ -13,7 +13,9 @@ use crate::errors::Result;
 
 #[derive(Debug, Serialize)]
 pub(crate) struct RolesJson {
+    /// The role that applies in all projects.
     global: Option<String>,
+    /// The role in each project, by project name.
     projects: BTreeMap<String, String>,
 }
 
@@ -57,6 +59,6 @@ pub(crate) fn print(output: Output, users: &[v1::User]) -> Result<()> {
 /// Formats a user's roles, as in `viewer, developer in web`.
 pub(crate) fn text(roles: &v1::Roles) -> String {
     let in_projects = roles.projects.iter().map(|(project, role)| format!("{role} in {project}"));
-    non_empty(&non_empty(&roles.global).into_iter().chain(in_projects).collect::<Vec<_>>().join(", "))
-        .unwrap_or_else(|| "-".into())
+    let all_roles: Vec<_> = non_empty(&roles.global).into_iter().chain(in_projects).collect();
+    non_empty(&all_roles.join(", ")).unwrap_or_else(|| "-".into())
 }

@@ -20,9 +20,12 @@ const PATTERN_BYTES_MAX: usize = 512;
 pub struct AddPolicy {
     /// The new policy's id, which is the same in every retry of the request.
     pub id: String,
+    /// The project that the policy applies to. `None` means every project in which its author may answer requests.
     pub project: Option<ProjectName>,
     pub tool: String,
+    /// What the command, path or URL of a request must match. An empty pattern matches every use of the tool.
     pub pattern: String,
+    /// Whether matching requests are allowed or denied.
     pub allows: bool,
 }
 
@@ -49,10 +52,11 @@ impl CommandHandler for AddPolicy {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let Self { id, project, tool, pattern, allows } = self.clone();
-        let is_name = tool.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.:".contains(&byte));
-        if tool.is_empty() || tool.len() > TOOL_BYTES_MAX || !is_name {
-            let next = "name one as `stratavore inbox` shows it, for example Bash";
-            return Err(Rejected::bad_argument("tool", "that is no name of a tool", next));
+        let has_valid_characters =
+            tool.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.:".contains(&byte));
+        if tool.is_empty() || tool.len() > TOOL_BYTES_MAX || !has_valid_characters {
+            let advice = "name one as `stratavore inbox` shows it, for example Bash";
+            return Err(Rejected::bad_argument("tool", "that is no name of a tool", advice));
         }
         if pattern.len() > PATTERN_BYTES_MAX || pattern.contains(char::is_control) {
             let message = format!("a pattern is one line of at most {PATTERN_BYTES_MAX} bytes");

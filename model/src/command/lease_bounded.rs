@@ -1,10 +1,11 @@
-//! The replicated command `LeaseBounded` records that all runners of a host have their normal deadlines, at which they stop without contact
-//! (rule P13 in docs/protocol.md). The leader proposes it when a lease renewal confirms this. It is needed after the host was the cluster's
-//! only one and had no deadlines, and after cluster maintenance has extended (widened) them.
+//! The replicated command `LeaseBounded` records that all runners of a host have their normal deadlines (rule P13 in docs/protocol.md).
+//! A deadline is the time at which a runner is stopped if its host has lost contact with the cluster. The leader proposes the command when
+//! a lease renewal confirms the deadlines. That is needed in two cases: the host was the cluster's only one and had no deadlines, or
+//! cluster maintenance has extended them. Extending is also called widening, and returning to the normal length narrowing or lowering.
 //!
-//! A fence is the leader's declaration that runners on a silent host are dead, so that they may start elsewhere; it is said to cover those
-//! runners. A host epoch is the period from a host's admission until it reboots or is fenced. A shim is the process on a host that
-//! supervises one runner and kills it at its deadline.
+//! A fence is the leader's declaration that runners on a silent host are dead, so that they may start elsewhere. A host epoch is the
+//! period from a host's admission until it reboots or is fenced. A shim is the process on a host that supervises one runner and kills it
+//! at its deadline.
 
 use super::host_unreachable::host_with_epoch;
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
@@ -19,7 +20,8 @@ use crate::tx::Tx;
 pub struct LeaseBounded {
     pub host: HostId,
     pub host_epoch: Epoch,
-    /// [`crate::query::GrantTerms::maintenance`] at the time of the grant that this renewal answers.
+    /// The log index at which maintenance was last set, or 0. It is [`crate::query::GrantTerms::maintenance`] at the time of the grant
+    /// that the confirming renewal answers.
     pub maintenance: u64,
 }
 
@@ -34,6 +36,7 @@ impl CommandHandler for LeaseBounded {
             let message = format!("host {} is the only one, its lease is unbounded", host.name);
             return Err(Rejected::new(Code::LeaseUnbounded, message, "let a second host join first"));
         }
+        // A confirmation from before the latest maintenance is void, since the deadlines may have been extended again.
         let newest = tx.state().cluster().and_then(|cluster| cluster.maintenance).map_or(0, |m| m.at);
         if newest != self.maintenance {
             let message =
@@ -41,8 +44,9 @@ impl CommandHandler for LeaseBounded {
             return Err(Rejected::new(Code::Fenced, message, "the leader looks again by itself"));
         }
         // While maintenance lasts the host keeps getting extended leases, so the extension stays.
-        let widened_ms = tx.state().cluster().map_or(0, |cluster| cluster.maintenance_extension_ms(tx.now()));
-        let widened_ms = if widened_ms > 0 { host.lease.widened_ms.max(widened_ms) } else { 0 };
+        let extension_ms =
+            tx.state().cluster().map_or(0, |cluster| cluster.maintenance_extension_ms(tx.now()));
+        let widened_ms = if extension_ms > 0 { host.lease.widened_ms.max(extension_ms) } else { 0 };
         let lease = HostLease { bound: LeaseBound::Bounded, widened_ms, ..host.lease };
         if lease != host.lease {
             tx.host_event(EventKind::HostLeaseBounded, &host, "");
@@ -61,6 +65,9 @@ mod tests {
     use crate::query::grant_terms;
     use crate::{Command, OnDisconnect};
 
+    /// For `Lab::placed`: the runner is also reported as running.
+    const RUNNING: bool = true;
+
     fn bound(lab: &Lab, host: HostId) -> LeaseBound {
         lab.state.host(host).unwrap().lease.bound
     }
@@ -74,7 +81,7 @@ mod tests {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
         let first = lab.host("a", 4);
-        let (runner, _) = lab.placed(first, Stop, true);
+        let (runner, _) = lab.placed(first, Stop, RUNNING);
         assert_eq!((bound(&lab, first), policy(&lab, runner)), (LeaseBound::Unbounded, Keep));
         assert_eq!(lab.fence(first, u64::MAX, &[runner]).unwrap_err().code, Code::LeaseUnbounded);
         assert_eq!(lab.lease_bounded(first).unwrap_err().code, Code::LeaseUnbounded);
@@ -111,8 +118,8 @@ mod tests {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
         let (a, _) = lab.two_hosts(4);
-        let (one, _) = lab.placed(a, Stop, true);
-        let (other, _) = lab.placed(a, Stop, true);
+        let (one, _) = lab.placed(a, Stop, RUNNING);
+        let (other, _) = lab.placed(a, Stop, RUNNING);
         lab.fence(a, HOLD_WAITED, &[one]).unwrap();
         lab.user(Command::RemoveHost(RemoveHost { host: "b".into(), force: true })).unwrap();
         lab.fence(a, HOLD_WAITED, &[other]).unwrap();

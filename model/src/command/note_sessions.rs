@@ -1,6 +1,6 @@
 //! The replicated command `NoteSessions` carries a host's summaries of its sessions, and emits events for what has changed. An epoch is one
-//! start of a runner. Only a summary of the session's newest epoch is stored; one of an earlier epoch just marks the session as having data
-//! outside its conversation.
+//! start of a runner. Only a summary of the session's newest epoch is stored. A summary of an earlier epoch comes from a host that went on
+//! working after the session had moved. It just marks the session as having *side data*: stored work that is not part of the conversation.
 
 use uuid::Uuid;
 
@@ -45,14 +45,16 @@ impl CommandHandler for NoteSessions {
 impl NoteSessions {
     fn apply_note(&self, tx: &mut Tx<'_>, note: &SessionNote) {
         let Ok(mut session) = known_session(tx.state(), note.session).cloned() else { return };
-        let Some(joint) = session.resume_point else { return };
-        if note.epoch < joint.epoch {
+        // The resume point names the newest epoch and its host.
+        let Some(newest) = session.resume_point else { return };
+        if note.epoch < newest.epoch {
             session.summary.has_side_data = true;
             return tx.put(session.into());
         }
         let reported = note.summary.truncated();
         let summary = if reported.tree.is_empty() {
-            // The runner ended before it had restored the session's files, so its summary knows nothing of the conversation.
+            // There is no work tree: the runner ended before it had restored the session's files. So its summary knows nothing of the
+            // conversation.
             Summary {
                 activity: reported.activity,
                 detail: reported.detail,
@@ -62,18 +64,18 @@ impl NoteSessions {
         } else {
             Summary { has_side_data: session.summary.has_side_data || reported.has_side_data, ..reported }
         };
-        if (note.epoch, self.host) != (joint.epoch, joint.host) || summary == session.summary {
+        if (note.epoch, self.host) != (newest.epoch, newest.host) || summary == session.summary {
             return;
         }
         let before = std::mem::replace(&mut session.summary, summary);
-        let now = &session.summary;
-        let became = |word: &str| now.activity == word && before.activity != word;
+        let after = &session.summary;
+        let became = |activity: &str| after.activity == activity && before.activity != activity;
         for (happened, kind) in [
-            (now.turns > before.turns, EventKind::SessionTurnEnded),
+            (after.turns > before.turns, EventKind::SessionTurnEnded),
             (became("waiting"), EventKind::SessionWaited),
             (became("failed"), EventKind::SessionFailed),
             (became("parked"), EventKind::SessionParked),
-            (now.closed && !before.closed, EventKind::SessionStored),
+            (after.closed && !before.closed, EventKind::SessionStored),
         ] {
             if happened {
                 tx.session_event(kind, &session);

@@ -1,5 +1,5 @@
-//! The replicated command `ResetBudget`, behind `stratavore budget reset` and `budget remove`. It does not change the record of what was
-//! spent. A budget's scope names whose spending it counts, such as `global` or `project:NAME`.
+//! The replicated command `ResetBudget`, behind `stratavore budget reset` and `budget remove`. A reset sets a budget's own counter to
+//! zero; the history of what was spent stays. A budget's scope names whose spending it counts, such as `global` or `project:NAME`.
 
 use serde::Serialize;
 
@@ -16,9 +16,11 @@ use crate::tx::Tx;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ResetBudget {
     pub scope: String,
-    /// Selects the budgets of this period. `None` selects all, here and in `unit`.
+    /// Selects the budgets of this period. `None` selects all periods.
     pub period: Option<Period>,
+    /// Selects the budgets that count in this unit. `None` selects all units.
     pub unit: Option<Unit>,
+    /// Whether the budgets are removed instead of reset.
     pub remove: bool,
 }
 
@@ -39,9 +41,9 @@ impl CommandHandler for ResetBudget {
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let is_selected = |it: &&Budget| {
-            self.period.is_none_or(|period| period == it.period)
-                && self.unit.is_none_or(|unit| unit == it.unit)
+        let is_selected = |budget: &&Budget| {
+            self.period.is_none_or(|period| period == budget.period)
+                && self.unit.is_none_or(|unit| unit == budget.unit)
         };
         let selected: Vec<_> = budgets(tx.state(), Some(&self.scope)).filter(is_selected).cloned().collect();
         if selected.is_empty() {
@@ -54,7 +56,8 @@ impl CommandHandler for ResetBudget {
             if self.remove {
                 tx.remove(RowKey::Spending(budget.key()));
             } else {
-                let fresh = budget.zeroed(tx.epoch());
+                let log_position = tx.epoch();
+                let fresh = budget.zeroed(log_position);
                 tx.put(Spending::Budget(fresh).into());
             }
         }

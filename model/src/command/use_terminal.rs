@@ -14,7 +14,8 @@ use crate::tx::Tx;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct UseTerminal {
     pub runner: RunnerId,
-    /// The kind of access: `send`, `attach`, `steal`, `exec`, `message from runner ID` or `stop from runner ID`.
+    /// The kind of access: `send` (input without attaching), `attach`, `steal` (taking the keyboard from someone), `exec`,
+    /// `message from runner ID` or `stop from runner ID`.
     pub how: String,
 }
 
@@ -35,7 +36,7 @@ impl CommandHandler for UseTerminal {
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         if let Some(runner) = tx.state().runner(self.runner).cloned() {
             tx.runner_event(EventKind::TerminalUsed, &runner, &self.how);
-            // Mark the session as active, so that it is not preempted as idle before its program reacts to the input.
+            // Mark the session as active, so that it is not stopped as idle to make room for others before its program reacts to the input.
             if let Some(session) = of_runner(tx.state(), &runner).filter(|_| runner.state.is_placed()) {
                 tx.put(SessionRecord { active_at: tx.now(), ..session.clone() }.into());
             }

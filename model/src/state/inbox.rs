@@ -1,6 +1,5 @@
-//! The table of questions, with an index of the unclosed ones by runner and of the closed ones by time, and read access to questions and
-//! policies. A question is an agent program's request for a permission, a choice or the approval of a plan. A policy is a rule that answers
-//! such requests automatically.
+//! The table of questions with its indexes, and read access to questions and policies. A question is a coding agent's request for a
+//! permission, a choice or the approval of a plan. A policy is a rule that answers such requests automatically.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -13,8 +12,11 @@ use crate::time::Millis;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Questions {
+    /// All questions, by id.
     pub(super) rows: BTreeMap<String, Arc<QuestionRecord>>,
+    /// The runner and id of each question that is not closed.
     pending: BTreeSet<(RunnerId, String)>,
+    /// The closing time and id of each closed question.
     closed: BTreeSet<(Millis, String)>,
 }
 
@@ -50,6 +52,7 @@ impl State {
         self.questions.rows.values().map(Arc::as_ref)
     }
 
+    /// The questions whose id is `id` or sorts after it, ordered by id.
     pub(crate) fn questions_from<'a>(
         &'a self,
         id: &str,
@@ -57,7 +60,7 @@ impl State {
         self.questions.rows.range::<str, _>((Bound::Included(id), Bound::Unbounded)).map(|(_, row)| &**row)
     }
 
-    /// Questions that are open, or whose answer the program has not confirmed.
+    /// The questions that are not closed: they have no answer yet, or the coding agent has not confirmed the answer.
     pub fn pending_questions(&self) -> impl Iterator<Item = &QuestionRecord> {
         self.questions.pending.iter().filter_map(|(_, id)| self.question(id))
     }
@@ -68,8 +71,8 @@ impl State {
 
     /// The questions of a runner that are not closed.
     pub fn questions_of(&self, runner: RunnerId) -> impl Iterator<Item = &QuestionRecord> {
-        let from = self.questions.pending.range((runner, String::new())..);
-        from.take_while(move |(of, _)| *of == runner).filter_map(|(_, id)| self.question(id))
+        let onwards = self.questions.pending.range((runner, String::new())..);
+        onwards.take_while(move |(asker, _)| *asker == runner).filter_map(|(_, id)| self.question(id))
     }
 
     /// The id of the question that was closed first, if more than [`CLOSED_KEPT`] closed ones are stored.

@@ -1,4 +1,7 @@
 //! `ProjectService`: creates, lists, changes and removes projects, and sets their quotas.
+//!
+//! `Authorized<P>` is a caller who has the permission `P`. `Operate` needs the developer role, `Manage` the operator role, and `Own` the
+//! admin role. `mutate` commits a command, and builds the response from the command's reply and the state.
 
 use stratavore_model::command::{RemoveProject, UpdateProject};
 use stratavore_model::{Command, ProjectName, Reply, State};
@@ -28,6 +31,7 @@ impl Api {
         let request_id = std::mem::take(&mut request.request_id);
         request.time_zone = time_zone::canonical_name(&request.time_zone)?;
         if request.max_memory_bytes > 0 || !request.time_zone.is_empty() {
+            // Nodes of the first release would ignore these fields, so they are refused until the upgrade is finalized.
             self.check_finalized("each of --memory-limit and --time-zone").await?;
         }
         let respond = |state: &State, reply: &Reply| {
@@ -42,10 +46,10 @@ impl Api {
         request: ListProjectsRequest,
     ) -> Result<ListProjectsResponse, ApiError> {
         let info = self.prepare_read(request.read).await?;
-        let only: Option<ProjectName> = id::parse_optional("name", &request.name)?;
+        let only_name: Option<ProjectName> = id::parse_optional("name", &request.name)?;
         let projects = self.raft.read(|state| {
             let to_proto = |record| project::to_proto(record, state);
-            match &only {
+            match &only_name {
                 Some(name) => who
                     .require(state, Some(name))
                     .map(|()| state.project(name).map(to_proto).into_iter().collect()),

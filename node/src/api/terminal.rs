@@ -1,6 +1,6 @@
-//! `TerminalService`, which gives access to a runner's terminal and output, and the `Tunnel` call, which runs a command, forwards a port
-//! or stores files for a session. Each call finds the right host, opens a stream to it, and relays the messages unchanged. A slow client
-//! delays only its own stream. An epoch identifies one start of a runner.
+//! `TerminalService`, which gives access to a runner's terminal and output. Also the `Tunnel` call, which acts on a session's host: it
+//! runs a command, forwards a port or stores the session's files. Each call finds the right host, opens a stream to it, and relays the
+//! messages unchanged. A slow client delays only its own stream. An epoch identifies one start of a runner.
 
 use std::time::Duration;
 
@@ -58,14 +58,16 @@ impl Api {
         let has_session = self.raft.read(|state| check_session_not_moved(state, &open))?;
         let target = self.target(&who, &open.runner, open.epoch, Stage::Started).await?;
         let audit = TerminalAudit::new(self, who.actor(), target.runner.parse().ok());
-        let how = if open.steal { "steal" } else { "attach" };
+        let audit_action = if open.steal { "steal" } else { "attach" };
         let viewer = who.actor().to_string();
         let header =
             v1::AttachStream { runner: target.runner, epoch: Some(target.epoch), open: Some(open), viewer };
         let opened =
             target.route.open(target.host, who.actor(), stream_header::Request::Attach(header)).await?;
         let (out, stream) = mpsc::channel(STREAM_QUEUE);
-        let on_reply = move |reply| attach_reply(reply).inspect(|response| audit.watch(response, how));
+        // The audit log gets a record each time that this client gains control of the keyboard.
+        let on_reply =
+            move |reply| attach_reply(reply).inspect(|response| audit.watch(response, audit_action));
         let work = relay::relay_both_ways(requests, opened, out.clone(), on_reply);
         self.serve_stream(target.host, target.connection, has_session, out, work);
         Ok(ReceiverStream::new(stream))
@@ -86,8 +88,8 @@ impl Api {
         self.confirm_read().await?;
         let id = session::id_of(&open.session_id)?;
         self.raft.read(|state| who.require(state, state.session(id).map(|row| &row.project)))?;
-        // A new runner counts as running shortly before its host has set up the session. The session's `joint`, its resume point, is set
-        // once that is done.
+        // A new runner counts as running shortly before its host has set up the session. The session's resume point is set once that
+        // is done, and names the host.
         let is_starting = |state: &State| {
             let runner =
                 state.session(id).filter(|row| row.resume_point.is_none()).and_then(|row| row.runner);
@@ -100,8 +102,9 @@ impl Api {
         let found = self.raft.read(|state| {
             let row = state.session(id).filter(|row| !row.deleted)?;
             let env = runs_command.then(|| runner::environment(state, who.actor(), &row.project, &row.spec));
-            let secrets = stratavore_model::secret::variables(state, who.actor(), &row.project).into_keys();
-            Some((row.resume_point?.host, row.runner, env.unwrap_or_default(), secrets.collect()))
+            let secret_names =
+                stratavore_model::secret::variables(state, who.actor(), &row.project).into_keys();
+            Some((row.resume_point?.host, row.runner, env.unwrap_or_default(), secret_names.collect()))
         });
         let (host, runner, env, secrets) = found.ok_or_else(|| {
             Rejected::new(Code::RunnerEnded, "the session is on no host", format!("stratavore resume {id}"))
@@ -119,10 +122,11 @@ impl Api {
             Message::Open(_) => None,
         });
         let (out, stream) = mpsc::channel(STREAM_QUEUE);
+        let ends_when_unreachable = true;
         self.serve_stream(
             host,
             connection,
-            true,
+            ends_when_unreachable,
             out.clone(),
             relay::relay_both_ways(input, opened, out, attach_reply),
         );
@@ -134,14 +138,15 @@ impl Api {
         who: Authorized<Operate>,
         read: ReadLogsRequest,
     ) -> Result<ResponseStream<ReadLogsResponse>, ApiError> {
-        let wait = if read.follow { Stage::Started } else { Stage::Placed };
-        let target = self.target(&who, &read.runner, read.epoch, wait).await?;
+        let required = if read.follow { Stage::Started } else { Stage::Placed };
+        let target = self.target(&who, &read.runner, read.epoch, required).await?;
         let header = v1::LogStream { runner: target.runner, epoch: Some(target.epoch), read: Some(read) };
         let opened =
             target.route.open(target.host, who.actor(), stream_header::Request::Logs(header)).await?;
         let (out, stream) = mpsc::channel(STREAM_QUEUE);
         let work = relay::relay_both_ways(tokio_stream::empty(), opened, out.clone(), logs_reply);
-        self.serve_stream(target.host, target.connection, false, out, work);
+        let ends_when_unreachable = false;
+        self.serve_stream(target.host, target.connection, ends_when_unreachable, out, work);
         Ok(ReceiverStream::new(stream))
     }
 
@@ -228,6 +233,7 @@ fn check_input_size(request: &SendInputRequest) -> Result<(), Rejected> {
     Err(Rejected::bad_argument("data", message, "send it in several pieces"))
 }
 
+/// Opens a stream to the host, sends only `request`, and returns the single reply.
 async fn request_once(
     route: &HostRoute,
     host: HostId,
@@ -239,6 +245,7 @@ async fn request_once(
     Ok(receiver.single_reply().await?)
 }
 
+/// Reads the first message of an attach, which must be `open`.
 async fn first_open(
     requests: &mut (impl Stream<Item = AttachRequest> + Unpin),
 ) -> Result<AttachOpen, ApiError> {
@@ -277,7 +284,7 @@ impl Api {
         who: &Authorized<Operate>,
         runner: &str,
         epoch: Option<v1::Epoch>,
-        wait: Stage,
+        required: Stage,
     ) -> Result<Target, ApiError> {
         self.confirm_read().await?;
         let epoch = epoch.map(id::epoch_of);
@@ -285,7 +292,7 @@ impl Api {
         let waiting = async {
             loop {
                 applied.mark_unchanged();
-                match self.raft.read(|state| check_stage(who.runner(state, runner)?, epoch, wait))? {
+                match self.raft.read(|state| check_stage(who.runner(state, runner)?, epoch, required))? {
                     Readiness::Ready { runner, epoch, host } => return Ok((runner, epoch, host)),
                     Readiness::NotYet => {}
                 }
@@ -300,26 +307,27 @@ impl Api {
         Ok(Target { runner, epoch: id::epoch(epoch), host, connection, route })
     }
 
+    /// The route to a host, and the number of the host's current connection. `None` if the host is not connected.
     fn route_to(&self, host: HostId) -> Option<(HostRoute, u64)> {
         self.raft.read(|state| HostRoute::for_host(state.host(host)?, self.node, &self.hub, &self.channels))
     }
 
     /// Runs `work` for as long as the host keeps the connection on which the stream was opened. When that changes, the client gets an
-    /// error and can open the stream again. A session may continue on another host, so its streams also end as soon as the host counts as
-    /// unreachable.
+    /// error and can open the stream again. With `ends_when_unreachable`, the stream also ends as soon as the host counts as unreachable.
+    /// That is for sessions, which may then continue on another host.
     fn serve_stream<T: Send + 'static>(
         &self,
         host: HostId,
         connection: u64,
-        has_session: bool,
+        ends_when_unreachable: bool,
         out: mpsc::Sender<Result<T, ApiError>>,
         work: impl Future<Output = ()> + Send + 'static,
     ) {
         let (raft, error_sender) = (self.raft.clone(), out.clone());
         let is_current = move |state: &State| {
-            state
-                .host(host)
-                .is_some_and(|h| h.connection == connection && (!has_session || h.state == HostState::Ready))
+            state.host(host).is_some_and(|row| {
+                row.connection == connection && (!ends_when_unreachable || row.state == HostState::Ready)
+            })
         };
         self.spawn_stream_task(TaskKind::Relay, out, async move {
             let connection_changed = async {
@@ -355,8 +363,10 @@ impl Api {
     }
 }
 
-fn check_stage(record: &RunnerRecord, epoch: Option<Epoch>, wait: Stage) -> Result<Readiness, ApiError> {
+/// Finds the start of the runner that a call refers to, if it has reached the stage `required`. Without `epoch` that is the latest start.
+fn check_stage(record: &RunnerRecord, epoch: Option<Epoch>, required: Stage) -> Result<Readiness, ApiError> {
     let id = record.id.to_string();
+    // `retry.last` is the previous start, and `earlier` lists the starts that have ended.
     let last_start = record.retry.as_ref().and_then(|retry| retry.last.as_ref());
     if let Some(start) = record.earlier.iter().chain(last_start).find(|start| Some(start.epoch) == epoch) {
         return Ok(Readiness::Ready { runner: id, epoch: start.epoch, host: start.host });
@@ -374,15 +384,15 @@ fn check_stage(record: &RunnerRecord, epoch: Option<Epoch>, wait: Stage) -> Resu
         return Ok(Readiness::Ready { runner: id, epoch, host });
     }
     // While the runner waits to be restarted, read the output of its last start.
-    if let (Stage::Placed, RunnerState::Pending, Some(last)) = (wait, record.state, last_start) {
+    if let (Stage::Placed, RunnerState::Pending, Some(last)) = (required, record.state, last_start) {
         return Ok(Readiness::Ready { runner: id, epoch: last.epoch, host: last.host });
     }
-    let started = match record.state {
+    let has_reached_stage = match record.state {
         RunnerState::Pending => return pending(record),
-        RunnerState::Starting => wait == Stage::Placed,
+        RunnerState::Starting => required == Stage::Placed,
         _ => true,
     };
-    match (started, record.epoch, record.host) {
+    match (has_reached_stage, record.epoch, record.host) {
         (true, Some(epoch), Some(host)) => {
             Ok(Readiness::Ready { runner: record.id.to_string(), epoch, host })
         }
@@ -434,7 +444,7 @@ impl From<RelayError> for ApiError {
     fn from(error: RelayError) -> Self {
         let message = error.to_string();
         let RelayError::Refused { code, .. } = error else { return Self::HostUnavailable { message } };
-        let (reason, next) = match code.as_str() {
+        let (reason, advice) = match code.as_str() {
             "not_found" => (Code::RunnerNotFound, "look at `stratavore describe` for its state"),
             "driver_taken" => (Code::DriverTaken, "watch with --observe, or take over with --steal"),
             "ended" => (Code::RunnerEnded, "read its output with `stratavore logs`"),
@@ -444,6 +454,6 @@ impl From<RelayError> for ApiError {
             "no_terminal" => (Code::NoTerminal, "read its output with `stratavore logs`"),
             _ => return Self::HostUnavailable { message },
         };
-        Rejected::new(reason, message, next).into()
+        Rejected::new(reason, message, advice).into()
     }
 }

@@ -1,4 +1,4 @@
-//! Converts hosts to API messages.
+//! Converts the replicated record of a host to its API message. A host's gateway is the node to which it is connected.
 
 use stratavore_model::State;
 use stratavore_model::host::{HostRecord, HostState};
@@ -33,10 +33,12 @@ pub(crate) fn to_proto(
         joined_at_unix_ms: id::millis(record.joined_at),
         agent_version: record.agent_version.clone(),
         lease: record.lease.bound.as_str().to_owned(),
+        // Each countable resource of the host, such as GPUs, with the amount in use.
         resources: constraints::uses(&record.resources, load.resources()),
         taints: record.taints.clone(),
         draining: record.draining,
         memory_pressure: record.memory_pressure,
+        // A forgotten host joined after the backup from which the cluster was restored.
         forgotten: state.is_forgotten(record),
     }
 }

@@ -11,6 +11,7 @@ use crate::api::error::ApiError;
 use crate::api::for_runner::needs_login;
 use crate::convert::id;
 
+/// Executes a call that the agent of `host` has forwarded. The gRPC status is returned as trailers, in text form.
 pub(crate) async fn answer(api: &Api, host: HostId, call: RunnerCall) -> RunnerAnswer {
     let (response, status) = match Box::pin(dispatch(api, host, call)).await {
         Ok(response) => (Some(response.into()), Status::ok("")),
@@ -18,12 +19,13 @@ pub(crate) async fn answer(api: &Api, host: HostId, call: RunnerCall) -> RunnerA
     };
     let mut headers = http::HeaderMap::new();
     status.add_header(&mut headers).ok();
-    let text =
+    let trailers =
         headers.iter().filter_map(|(name, value)| Some((name.to_string(), value.to_str().ok()?.into())));
-    RunnerAnswer { response, trailers: text.collect() }
+    RunnerAnswer { response, trailers: trailers.collect() }
 }
 
 async fn dispatch(api: &Api, host: HostId, call: RunnerCall) -> Result<Vec<u8>, ApiError> {
+    // The epoch says which start of the runner is calling.
     let caller =
         api.authenticate_runner(host, &call.runner, id::epoch_of(call.epoch.unwrap_or_default())).await?;
     let unreadable = |error: prost::DecodeError| {

@@ -21,10 +21,10 @@ use crate::health::notes::NodeNotes;
 use crate::link::hub::{CloseReason, Hub};
 
 /// The interval between comparisons. They are cheap, but corruption is too rare to check more often.
-const PERIOD: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The shorter interval while this node is quarantined, or a comparison had no result.
-const RETRY: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// One check in this many also scrubs the state: it reads every row from disk, which is slow.
 const SCRUB_EVERY: u32 = 60;
@@ -32,7 +32,9 @@ const SCRUB_EVERY: u32 = 60;
 /// Whether this node is quarantined, for the code that serves requests.
 #[derive(Debug, Clone)]
 pub(crate) struct Quarantine {
+    /// The reason for the quarantine; `None` while there is none.
     why: watch::Sender<Option<String>>,
+    /// How often this process copied a peer's state.
     rebuilds: Arc<AtomicU64>,
     /// The alarm text while digests differ and no majority agrees.
     dispute: watch::Sender<Option<String>>,
@@ -77,9 +79,9 @@ impl Quarantine {
     }
 
     /// Raises the alarm that `host` has seen the Raft index `seen`, although the log ends at `ends_at`. The
-    /// nodes must have been started from older copies of their data directories. New runners would get epoch
-    /// numbers that the host has already seen, so it would not start them (rule P2). Only `stratavored
-    /// recover` fixes this, so the alarm lasts until the process ends.
+    /// nodes must have been started from older copies of their data directories. Each start of a runner is
+    /// numbered by its Raft index. New starts would get numbers that the host has already seen, so it would ignore them (rule P2).
+    /// Only `stratavored recover` fixes this, so the alarm lasts until the process ends.
     pub(crate) fn alarm_if_behind_host(&self, host: &str, seen: u64, ends_at: u64, voters: usize) {
         let alone =
             "stop this node, run `stratavored recover --accept-loss --data-dir DIR`, and start it again";
@@ -100,6 +102,8 @@ impl Quarantine {
         self.rebuilds.load(Ordering::Relaxed)
     }
 
+    /// Checks that this node may serve a request.
+    ///
     /// # Errors
     /// A message for the client if this node is quarantined.
     pub(crate) fn check(&self) -> Result<(), String> {
@@ -119,6 +123,7 @@ enum DigestCheck {
         why: String,
         from: Vec<NodeId>,
     },
+    /// Something is wrong, but a quarantine would not repair it.
     Alarm(String),
 }
 
@@ -129,7 +134,9 @@ struct DigestSample {
     peers: BTreeSet<NodeId>,
     /// Whether this is the only voter, so that its quarantine would stop the whole cluster.
     sole_voter: bool,
+    /// A description of corruption that this node has found in its own stored state.
     damage: Option<String>,
+    /// Which nodes `agree` with the majority's digest and which `differ`. It is `disputed` if digests differ and there is no majority.
     report: DigestReport,
 }
 
@@ -177,6 +184,7 @@ fn report_quarantine(notes: &mut NodeNotes, why: &str) {
 pub(crate) struct QuarantineGuard {
     pub(crate) node: NodeId,
     pub(crate) raft: Handle,
+    /// The agents' connections to this node.
     pub(crate) hub: Hub,
     pub(crate) quarantine: Quarantine,
 }
@@ -184,6 +192,7 @@ pub(crate) struct QuarantineGuard {
 impl QuarantineGuard {
     /// Runs until cancelled.
     pub(crate) async fn run(self, stop: CancellationToken) -> Result<(), Infallible> {
+        // Notes report to the cluster what happened to this node. They are queued until `flush`.
         let mut notes = NodeNotes::new(self.node, self.raft.clone());
         if let Some(why) = self.quarantine.why() {
             report_quarantine(&mut notes, &why);
@@ -196,7 +205,7 @@ impl QuarantineGuard {
                 pause = self.check_once(checks, &mut notes) => pause,
             };
             // Count only the regular checks, so that quick retries do not make scrubs more frequent.
-            checks = checks.wrapping_add(u32::from(pause == PERIOD));
+            checks = checks.wrapping_add(u32::from(pause == CHECK_INTERVAL));
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
                 () = tokio::time::sleep(pause) => {}
@@ -204,6 +213,7 @@ impl QuarantineGuard {
         }
     }
 
+    /// Makes one comparison and returns the pause before the next. `checks` is the number of regular checks so far.
     async fn check_once(&self, checks: u32, notes: &mut NodeNotes) -> Duration {
         let pause = self.compare(checks, notes).await;
         notes.flush().await;
@@ -216,26 +226,27 @@ impl QuarantineGuard {
         {
             tracing::warn!(%error, "the state could not be read completely");
         }
-        let view = self.raft.membership();
+        let membership = self.raft.membership();
         let damage = self.raft.state_damage();
-        if view.members.len() <= 1 && damage.is_none() {
-            return PERIOD;
+        if membership.members.len() <= 1 && damage.is_none() {
+            return CHECK_INTERVAL;
         }
-        let sole_voter = view.voters().all(|voter| voter == self.node);
+        let sole_voter = membership.voters().all(|voter| voter == self.node);
         let report = self.raft.compare_digests().await;
-        let peers = view.members.iter().map(|member| member.node).filter(|node| *node != self.node).collect();
+        let members = membership.members.iter().map(|member| member.node);
+        let peers = members.filter(|node| *node != self.node).collect();
         let sample = DigestSample { me: self.node, peers, sole_voter, damage, report };
         match sample.verdict() {
             DigestCheck::Matches => {
                 self.quarantine.dispute.send_replace(None);
                 self.lift();
-                PERIOD
+                CHECK_INTERVAL
             }
-            DigestCheck::Unknown => RETRY,
+            DigestCheck::Unknown => RETRY_INTERVAL,
             DigestCheck::Alarm(what) => {
                 tracing::error!(%what, "states differ");
                 self.quarantine.dispute.send_replace(Some(what));
-                PERIOD
+                CHECK_INTERVAL
             }
             DigestCheck::Quarantine { why, from } => {
                 self.quarantine.dispute.send_replace(None);
@@ -244,11 +255,12 @@ impl QuarantineGuard {
                 }
                 self.enter(&why).await;
                 self.rebuild(&from, notes).await;
-                RETRY
+                RETRY_INTERVAL
             }
         }
     }
 
+    /// Starts the quarantine: gives up leadership and disconnects all agents.
     async fn enter(&self, why: &str) {
         self.quarantine.why.send_replace(Some(why.to_owned()));
         self.raft.set_may_lead(false);
@@ -261,6 +273,7 @@ impl QuarantineGuard {
         }
     }
 
+    /// Copies the state from the first node in `from` that can supply it.
     async fn rebuild(&self, from: &[NodeId], notes: &mut NodeNotes) {
         for peer in from {
             match self.raft.rebuild_state_from(*peer).await {
@@ -313,9 +326,9 @@ mod tests {
 
     #[test]
     fn p24_only_the_minority_is_quarantined_and_rebuilds_from_the_majority() {
-        let at = |me| sample(me, &[1, 2, 3], None, report(&[1, 2], &[3], false)).verdict();
-        assert_eq!(at(1), DigestCheck::Matches);
-        let DigestCheck::Quarantine { from, .. } = at(3) else { panic!("not quarantined") };
+        let verdict_at = |me| sample(me, &[1, 2, 3], None, report(&[1, 2], &[3], false)).verdict();
+        assert_eq!(verdict_at(1), DigestCheck::Matches);
+        let DigestCheck::Quarantine { from, .. } = verdict_at(3) else { panic!("not quarantined") };
         assert_eq!(from, [NodeId(1), NodeId(2)]);
     }
 

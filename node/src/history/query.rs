@@ -1,5 +1,8 @@
 //! The filter of a query about past events, and the merging of its results from Postgres and from the
 //! cluster's event log into one page. There is no I/O here.
+//!
+//! After a restore from a backup, two different events can have the same id: one that the restore has undone
+//! (*abandoned*), and one that happened since. Their hashes tell them apart.
 
 use stratavore_model::{EventId, EventKind, Link, RecordedEvent};
 use stratavore_proto::v1;
@@ -20,16 +23,20 @@ pub(crate) struct Query {
     pub(crate) types: Vec<String>,
     /// Whether to return only audit events, which record people's requests.
     pub(crate) audited: bool,
+    /// The kinds of request to return. A verb is the name of the request that an audit event records.
     pub(crate) verbs: Vec<String>,
     pub(crate) since_ms: u64,
+    /// The exclusive end of the time range, in Unix milliseconds like `since_ms`; 0 means no end.
     pub(crate) until_ms: u64,
 }
 
-/// An event that matches a query. `link` is its hash in the audit chain, and `shown` its form in the API.
+/// An event that matches a query.
 #[derive(Debug)]
 pub(crate) struct Found {
     pub(crate) id: EventId,
+    /// The event's hash in the audit chain, in which each hash covers the one before.
     pub(crate) link: Option<Link>,
+    /// The event as the API returns it.
     pub(crate) shown: v1::Event,
     /// For an audit event, the request's verb, arguments and outcome; otherwise empty strings.
     pub(crate) request: [String; 3],
@@ -64,7 +71,7 @@ pub(crate) struct Page {
 /// The type of the rows that stand for lost events; no event has it.
 const GAP: &str = "history.gap";
 
-/// The user-facing name for the type of events that need attention.
+/// A pattern that users may write instead of `system.alert`.
 const ALERTS: &str = "alerts";
 
 /// Whether an event type matches one of the patterns: exact names, prefixes ending in `.*`, or `alerts`. An
@@ -88,7 +95,7 @@ pub(crate) fn matching_types(patterns: &[String]) -> Vec<&'static str> {
 impl Query {
     /// Whether `event` matches the query, ignoring the range of ids.
     pub(crate) fn matches(&self, event: &RecordedEvent) -> bool {
-        let same = |wanted: &str, is: Option<&str>| wanted.is_empty() || is == Some(wanted);
+        let same = |wanted: &str, actual: Option<&str>| wanted.is_empty() || actual == Some(wanted);
         let verb = event.audit.as_ref().map(|audit| &*audit.verb);
         same(&self.project, event.project.as_ref().map(|project| project.as_str()))
             && same(&self.runner, event.runner.as_ref().map(|runner| runner.as_str()))
@@ -100,17 +107,17 @@ impl Query {
             && (self.actor.is_empty() || self.actor == event.actor.to_string())
     }
 
-    /// Merges the pages of several sources. The result ends where the first source stopped. It never ends
-    /// between two rows with the same id, since the next page starts beyond that id.
+    /// Merges the pages of several sources. The result ends at the limit, or at the nearest point where a source
+    /// stopped searching. It never ends between two rows with the same id, since the next page starts beyond that id.
     pub(crate) fn merge(&self, sources: Vec<Page>) -> Page {
         let stops: Vec<_> = sources.iter().filter_map(|page| page.stopped).collect();
         let mut found: Vec<_> = sources.into_iter().flat_map(|page| page.found).collect();
         found.sort_by_key(|one| (one.id, one.shown.r#type != GAP, one.link, one.shown.abandoned));
         found.dedup_by_key(|one| (one.id, one.shown.r#type != GAP, one.link));
-        let spare = found.len().checked_sub(self.limit).filter(|spare| *spare > 0);
-        let last = spare
-            .and_then(|spare| found.get(if self.backwards { spare } else { self.limit.saturating_sub(1) }));
-        let stops = stops.into_iter().chain(last.map(|one| one.id));
+        let excess = found.len().checked_sub(self.limit).filter(|excess| *excess > 0);
+        let last_within_limit = excess
+            .and_then(|excess| found.get(if self.backwards { excess } else { self.limit.saturating_sub(1) }));
+        let stops = stops.into_iter().chain(last_within_limit.map(|one| one.id));
         let stopped = if self.backwards { stops.max() } else { stops.min() };
         found.retain(|one| {
             stopped.is_none_or(|end| if self.backwards { one.id >= end } else { one.id <= end })
@@ -124,6 +131,7 @@ mod tests {
     use super::*;
     use crate::history::sample;
 
+    /// A page with an event at each of `indexes`. Events with a different `branch` have different hashes.
     fn page(branch: u8, indexes: &[u64], stopped: Option<u64>) -> Page {
         let event =
             |index| RecordedEvent { link: Some([branch; 32]), ..sample::event(index, EventKind::QuotaSet) };

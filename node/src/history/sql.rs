@@ -1,14 +1,21 @@
 //! All SQL statements for the event history in Postgres, except those that create tables (`migrations/`,
 //! `schema.rs` and `months.rs`). A test prepares each of them on a migrated server.
 //!
-//! An event id is `(incarnation, log_index, ordinal)`, where each restore raises the *incarnation*. Its
-//! `link` is its hash in the audit chain. The *projector* writes the events, and keeps its position in a
-//! *cursor* row. A *seed* refills the tables from the cluster's state. After a restore, rows after the
-//! *fork*, the last event that both histories share, are *abandoned*. The *relay* publishes the `outbox`
-//! table to RabbitMQ.
+//! An event id is `(incarnation, log_index, ordinal)`, where each restore from a backup raises the
+//! *incarnation*. An event's `link` is its hash in the audit chain.
+//!
+//! The *projector* is the task that writes the events to Postgres. It keeps its position in a *cursor* row. A *seed*
+//! refills the tables from the cluster's state. The columns `seen_incarnation` and `seen_index` are a row's
+//! *version*: the log position at which it was written.
+//!
+//! After a restore, Postgres may hold events that the cluster no longer has. The *fork* is the last event that both
+//! share, and the rows after it are *abandoned*.
+//!
+//! The *relay* is the task that publishes the `outbox` table to RabbitMQ. Messages with the same `order_key` are
+//! delivered in order.
 
-/// Returns whether the server accepts writes, and the schema that holds the tables, even if it is no longer
-/// first in the search path.
+/// Returns whether the server accepts writes, and the schema that holds the tables. That schema is found even if it
+/// is no longer first in the search path.
 pub(crate) const SERVER: &str = "\
 SELECT NOT pg_is_in_recovery() AND current_setting('transaction_read_only') = 'off',
        quote_ident(coalesce((
@@ -31,6 +38,7 @@ INSERT INTO _sqlx_migrations (version, description, success, checksum, execution
 pub(crate) const LOCK_SCHEMA: &str =
     "SELECT pg_backend_pid() FROM pg_advisory_xact_lock(8319400174550087279)";
 
+/// Returns a row if the backend process $1 still holds the lock of [`LOCK_SCHEMA`].
 pub(crate) const HOLDS_SCHEMA: &str = "SELECT 1 FROM pg_locks WHERE pid = $1 AND locktype = 'advisory'";
 
 /// Whether tables may be created, and who owns `events` if this user does not.
@@ -68,7 +76,7 @@ WHERE incarnation = $1 AND state = 'active' AND NOT rebuild_requested
   AND (at_incarnation, at_index, at_ordinal) = ($2, $3, $4) AND link IS NOT DISTINCT FROM $5
 RETURNING 1";
 
-/// Locks the active cursor, which waits for a transaction that is moving it and blocks the next.
+/// Locks the active cursor. This waits for a transaction that is moving the cursor, and blocks the next one.
 pub(crate) const LOCK_CURSOR: &str =
     "SELECT incarnation FROM projection_cursor WHERE state = 'active' FOR UPDATE";
 
@@ -83,8 +91,8 @@ UPDATE projection_cursor SET state = 'abandoned', abandoned_after = $2, updated_
 /// Lets this transaction past the trigger that keeps `events` append-only.
 pub(crate) const ALLOW_DISPLACING: &str = "SELECT set_config('stratavore.displacing', 'on', true)";
 
-/// Moves the events after the fork ($1, $2, $3) whose ids this cluster needs to `displaced_events`: those of
-/// incarnation $4 and later, and of the earlier incarnations in $5.
+/// Moves events to the table `displaced_events`, because this cluster needs their ids for its own events. It moves
+/// those after the fork ($1, $2, $3) whose incarnation is at least $4 or is listed in $5.
 pub(crate) const DISPLACE_EVENTS: &str = "\
 WITH moved AS (
     DELETE FROM events
@@ -92,18 +100,18 @@ WITH moved AS (
     RETURNING *)
 INSERT INTO displaced_events SELECT * FROM moved ON CONFLICT DO NOTHING";
 
-/// Whether [`DISPLACE_EVENTS`] would move any.
+/// Whether [`DISPLACE_EVENTS`] would move any event.
 pub(crate) const ANY_TO_DISPLACE: &str = "\
 SELECT 1 FROM events
 WHERE (incarnation, log_index, ordinal) > ($1, $2, $3) AND (incarnation >= $4 OR incarnation = ANY ($5::bigint[]))
 ORDER BY incarnation, log_index, ordinal LIMIT 1";
 
-/// See [`DISPLACE_EVENTS`].
+/// Deletes the messages of the events that [`DISPLACE_EVENTS`] moves.
 pub(crate) const DISPLACE_MESSAGES: &str = "\
 DELETE FROM outbox
 WHERE (incarnation, log_index, ordinal) > ($1, $2, $3) AND (incarnation >= $4 OR incarnation = ANY ($5::bigint[]))";
 
-/// See [`DISPLACE_EVENTS`].
+/// Deletes the cursors that belong to the events that [`DISPLACE_EVENTS`] moves.
 pub(crate) const DISPLACE_CURSORS: &str = "\
 DELETE FROM projection_cursor
 WHERE ((at_incarnation, at_index, at_ordinal) > ($1, $2, $3) AND at_incarnation = ANY ($5::bigint[])) OR incarnation >= $4";
@@ -118,6 +126,7 @@ ORDER BY incarnation DESC, log_index DESC, ordinal DESC LIMIT 256";
 pub(crate) const REQUEST_REBUILD: &str = "\
 UPDATE projection_cursor SET rebuild_requested = true WHERE incarnation = $1 AND state = 'active'";
 
+/// The id of the newest event.
 pub(crate) const NEWEST: &str = "\
 SELECT incarnation, log_index, ordinal FROM events ORDER BY incarnation DESC, log_index DESC, ordinal DESC LIMIT 1";
 
@@ -151,6 +160,7 @@ ON CONFLICT (name) DO UPDATE SET
     seen_incarnation = excluded.seen_incarnation, seen_index = excluded.seen_index
 WHERE (projects.seen_incarnation, projects.seen_index) <= (excluded.seen_incarnation, excluded.seen_index)";
 
+/// Writes the `max-runners` quota of each given project.
 pub(crate) const UPSERT_QUOTAS: &str = "\
 INSERT INTO resource_quotas (project, resource, amount, seen_incarnation, seen_index)
 SELECT t.project, 'max-runners', t.amount, $3, $4 FROM UNNEST($1::text[], $2::bigint[]) AS t(project, amount)
@@ -159,7 +169,7 @@ ON CONFLICT (project, resource) DO UPDATE SET
 WHERE (resource_quotas.seen_incarnation, resource_quotas.seen_index)
       <= (excluded.seen_incarnation, excluded.seen_index)";
 
-/// All rows but those of [`UPSERT_QUOTAS`].
+/// Replaces all quota rows except those that [`UPSERT_QUOTAS`] writes. The project `*` stands for the whole cluster.
 pub(crate) const REPLACE_QUOTAS: &str = "\
 WITH t AS (SELECT * FROM UNNEST($1::text[], $2::text[], $3::bigint[]) AS t(project, resource, amount)),
 gone AS (
@@ -183,8 +193,8 @@ ON CONFLICT (scope, period) DO UPDATE SET
 WHERE (token_budgets.amount, token_budgets.used, token_budgets.period_started_at)
       <> (excluded.amount, excluded.used, excluded.period_started_at)";
 
-/// A runner that the cluster has already deleted comes with many NULLs. Those columns keep their stored
-/// values.
+/// Writes runners. A runner that the cluster has already deleted is passed with many NULLs, among them its name.
+/// Those columns keep their stored values.
 pub(crate) const UPSERT_RUNNERS: &str = "\
 INSERT INTO runners (id, project, name, state, epoch, host_id, host, command, on_disconnect, restart, reason,
                      exit_code, exit_signal, exit_reason, restarts, created_by,
@@ -234,7 +244,8 @@ UPDATE projects SET abandoned = true, seen_incarnation = $1, seen_index = $2 WHE
 pub(crate) const ABANDON_QUOTAS: &str = "\
 UPDATE resource_quotas SET seen_incarnation = $1, seen_index = $2 WHERE (seen_incarnation, seen_index) > ($1, $2)";
 
-/// See [`ABANDON_PROJECTS`]. The seed lacks runners that ended long ago, so their events decide.
+/// See [`ABANDON_PROJECTS`]. The seed lacks runners that ended long ago, so a runner counts as abandoned only if it
+/// has no event in `current_events`.
 pub(crate) const ABANDON_RUNNERS: &str = "\
 UPDATE runners SET abandoned = NOT EXISTS (SELECT 1 FROM current_events e WHERE e.runner = runners.id),
     seen_incarnation = $1, seen_index = $2
@@ -253,7 +264,7 @@ SELECT incarnation, log_index, ordinal, order_key, routing_key, type, subject, p
 FROM outbox WHERE NOT delivered AND (incarnation, log_index, ordinal) > ($1, $2, $3)
 ORDER BY incarnation, log_index, ordinal LIMIT $4";
 
-/// The oldest undelivered messages of one key, up to an id.
+/// The oldest undelivered messages of one order key, up to an id.
 pub(crate) const OUTBOX_OF_KEY: &str = "\
 SELECT incarnation, log_index, ordinal, order_key, routing_key, type, subject, payload, attempts,
        (extract(epoch FROM occurred_at) * 1000)::bigint AS at
@@ -263,12 +274,13 @@ ORDER BY incarnation, log_index, ordinal LIMIT $5";
 pub(crate) const NEWEST_MESSAGE: &str = "\
 SELECT incarnation, log_index, ordinal FROM outbox ORDER BY incarnation DESC, log_index DESC, ordinal DESC LIMIT 1";
 
-/// Marks messages as finished. `last_error` gives the reason if some queue did not get one.
+/// Marks messages as finished. If some queue did not get a message, `last_error` gives the reason.
 pub(crate) const MARK_DELIVERED: &str = "\
 UPDATE outbox SET delivered = true, delivered_at = now(), parked = t.error IS NOT DISTINCT FROM 'refused', last_error = t.error
 FROM UNNEST($1::bigint[], $2::bigint[], $3::bigint[], $4::text[]) AS t(incarnation, log_index, ordinal, error)
 WHERE outbox.incarnation = t.incarnation AND outbox.log_index = t.log_index AND outbox.ordinal = t.ordinal";
 
+/// Records the attempts of messages that the broker has refused, and that will be retried.
 pub(crate) const MARK_FAILED: &str = "\
 UPDATE outbox SET attempts = t.attempts, last_error = 'refused'
 FROM UNNEST($1::bigint[], $2::bigint[], $3::bigint[], $4::bigint[]) AS t(incarnation, log_index, ordinal, attempts)
@@ -283,7 +295,8 @@ SELECT CASE WHEN count(*) < 100000 THEN count(*)
        (extract(epoch FROM now() - min(occurred_at)) * 1000)::bigint
 FROM (SELECT occurred_at FROM outbox WHERE NOT delivered ORDER BY incarnation, log_index, ordinal LIMIT 100000) AS oldest";
 
-/// Delivered messages are deleted after a week, a few thousand at a time. The newest stays: it says how far messages were created.
+/// Delivered messages are deleted after a week, a few thousand at a time. The newest stays, because it shows up to which
+/// event messages have been created.
 pub(crate) const PRUNE_OUTBOX: &str = "\
 DELETE FROM outbox USING (
     SELECT incarnation, log_index, ordinal FROM outbox
@@ -293,7 +306,7 @@ DELETE FROM outbox USING (
 WHERE outbox.incarnation = aged.incarnation AND outbox.log_index = aged.log_index AND outbox.ordinal = aged.ordinal
 RETURNING 1";
 
-/// Every column of the rows between two ids, including abandoned branches.
+/// Every column of the rows between two ids, including abandoned ones.
 pub(crate) const EVENT_ROWS: &str = "\
 SELECT incarnation, log_index, ordinal, (extract(epoch FROM occurred_at) * 1000)::bigint,
        type, actor, project, runner, epoch, host_id, host, reason, verb, arguments, outcome, link, hmac
@@ -312,7 +325,7 @@ pub(crate) const LINKS_UPTO: &str = "\
 SELECT link FROM events WHERE incarnation = $1 AND log_index <= $2 AND link IS NOT NULL
 ORDER BY log_index DESC, ordinal DESC LIMIT 64";
 
-/// A page of events: the columns of [`EVENT_ROWS`], whether its branch was abandoned, and the runner's name.
+/// A page of events: the columns of [`EVENT_ROWS`], whether the event was abandoned, and the runner's name.
 pub(crate) const HISTORY_PAGE: &str = "\
 SELECT incarnation, log_index, ordinal, (extract(epoch FROM occurred_at) * 1000)::bigint, type, actor, project, runner,
        epoch, host_id, host, reason, verb, arguments, outcome, link, hmac,

@@ -23,7 +23,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The forgotten hosts that this node has refused and not yet recorded.
 #[derive(Debug, Default)]
 pub(crate) struct ForgottenHosts {
+    /// Each host with the hash of its public key (SPKI).
     refused: Mutex<BTreeMap<HostId, SpkiHash>>,
+    /// Wakes the recording task when a host was added to `refused`.
     added: Notify,
 }
 
@@ -31,6 +33,7 @@ impl ForgottenHosts {
     /// Queues a refused host for recording, if it is a forgotten one. Called during the TLS handshake. A host
     /// that is already recorded retries every few seconds, and costs only a lookup in memory.
     pub(crate) fn refused(&self, raft: &Handle, host: HostId, spki: SpkiHash) {
+        // `has_forgotten` is true only while the host is unknown and there is room to record it.
         if !raft.read(|state| state.has_forgotten(host, &spki)) {
             return;
         }
@@ -46,7 +49,7 @@ impl ForgottenHosts {
     }
 }
 
-/// Runs until cancelled.
+/// Records the queued hosts in the replicated state, until `stop` is cancelled.
 pub(crate) async fn run(
     registry: Arc<Registry>,
     raft: Handle,
@@ -62,7 +65,8 @@ pub(crate) async fn run(
 }
 
 /// Waits for refused hosts and records them. It retries failures itself instead of waiting for the host's
-/// next connection, because the leader delays placement only for a short time (`FORGOTTEN_HOSTS_WAIT`).
+/// next connection, because after a restore the leader waits only a short time for such hosts before it places
+/// runners (`FORGOTTEN_HOSTS_WAIT`).
 async fn record_refused_hosts(forgotten: &ForgottenHosts, raft: &Handle, node: NodeId) {
     forgotten.added.notified().await;
     for (host, spki) in forgotten.take() {

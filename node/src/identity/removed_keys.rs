@@ -1,6 +1,7 @@
 //! Maintains `removed-keys`, an append-only file in the data directory with one line for every key that was
 //! removed from the cluster. A backup does not know of later removals, so the operator passes this file to
-//! `stratavored restore` to keep those keys out (rule P30 in docs/protocol.md).
+//! `stratavored restore` to keep those keys out (rule P30 in docs/protocol.md). A line holds the hash of the public
+//! key (SPKI) in hex, a space, and the key's former owner.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -40,6 +41,7 @@ pub(crate) fn start(tasks: &Tasks, raft: Handle, data_dir: &Path) -> Result<(), 
 struct RemovedKeys {
     raft: Handle,
     path: PathBuf,
+    /// The keys that the file already has.
     written: BTreeSet<SpkiHash>,
 }
 
@@ -62,20 +64,20 @@ impl RemovedKeys {
     async fn run(mut self, stop: CancellationToken) -> Result<(), Infallible> {
         let mut applied = self.raft.applied();
         loop {
-            let new = self.raft.read(|state| {
+            let unwritten = self.raft.read(|state| {
                 let removed = state.keys().filter(|key| key.removed && !self.written.contains(&key.spki));
                 removed.map(|key| (key.spki, key.identity.clone())).collect::<Vec<_>>()
             });
-            if !new.is_empty() {
-                let (path, text) = (self.path.clone(), render(&new));
+            if !unwritten.is_empty() {
+                let (path, text) = (self.path.clone(), render(&unwritten));
                 let appended = tokio::task::spawn_blocking(move || append(&path, &text));
                 match appended.await.map_err(io::Error::other).flatten() {
-                    Ok(()) => self.written.extend(new.into_iter().map(|(spki, _)| spki)),
+                    Ok(()) => self.written.extend(unwritten.into_iter().map(|(spki, _)| spki)),
                     Err(error) => tracing::warn!(%error, "a removed key could not be recorded; retrying"),
                 }
             }
-            // The task pauses here, so a key that is removed just before the cluster is lost may be missing
-            // from the file.
+            // This pauses briefly and then waits for a change of the state. So a key that is removed just before the
+            // cluster is lost may be missing from the file.
             if !changes::next(&mut applied, &stop).await {
                 return Ok(());
             }
@@ -98,10 +100,11 @@ pub(crate) fn read(path: &Path) -> Result<Vec<RemovedKey>, Failure> {
     let mut text = String::new();
     let file = File::open(path).map_err(|error| failed(&error))?;
     file.take(FILE_BYTES_MAX).read_to_string(&mut text).map_err(|error| failed(&error))?;
-    let whole = text.rfind('\n').map_or(0, |end| end + 1);
+    let complete_lines_end = text.rfind('\n').map_or(0, |end| end + 1);
     let mut seen = BTreeSet::new();
     let mut keys = Vec::new();
-    for (number, line) in (1..).zip(text[..whole].lines()).filter(|(_, line)| !line.is_empty()) {
+    let complete_lines = text[..complete_lines_end].lines();
+    for (number, line) in (1..).zip(complete_lines).filter(|(_, line)| !line.is_empty()) {
         let Some((spki, identity)) = parse(line) else {
             return Err(Failure::saying(
                 Code::Usage,

@@ -31,8 +31,8 @@ const BATCH_MAX: usize = 4096;
 /// a lease counts from when the agent sent the renewal, and this is a twentieth of the renewal period.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
 
-/// The size limit of one Raft entry, counted in runners named by its commands. That many ids take a quarter
-/// of the byte limit of an entry (rule P23).
+/// The size limit of one Raft entry, counted in runners named by its commands. It equals the most runners that one
+/// fence may name. That many ids take a quarter of the byte limit of an entry (rule P23).
 const ENTRY_WEIGHT_MAX: usize = COVERED_MAX;
 
 /// The overhead of one command, expressed as a number of runners.
@@ -65,6 +65,7 @@ fn locked<T>(mutex: &StdMutex<T>) -> MutexGuard<'_, T> {
 pub(crate) struct Renewals {
     /// A weak reference, because the timers must be dropped when the term ends (rule P7).
     timers: Arc<StdMutex<Weak<TermTimers>>>,
+    /// The receiving end of the queue. The task of the current term holds this lock while it runs.
     requests: Arc<Mutex<mpsc::Receiver<Request>>>,
     sender: mpsc::Sender<Request>,
 }
@@ -92,20 +93,22 @@ impl Renewals {
 pub(crate) struct Liveness {
     term: Term,
     renewals: Renewals,
-    lease: Duration,
+    lease_length: Duration,
     timers: Arc<TermTimers>,
+    /// The setting `daemon.idle_renewals_per_second`, from which the renewal period of idle hosts is derived.
     idle_per_second: u32,
 }
 
 impl Liveness {
     pub(crate) fn new(term: Term, renewals: Renewals, idle_per_second: u32) -> Self {
-        let lease = Duration::from_millis(term.raft.read(|state| lease_settings(state).ttl_ms));
+        let lease_length = Duration::from_millis(term.raft.read(|state| lease_settings(state).ttl_ms));
         let timers =
             Arc::new(TermTimers { origin: Instant::now(), leases: Leases::new(Moment::ZERO).into() });
         *locked(&renewals.timers) = Arc::downgrade(&timers);
-        Self { term, renewals, lease, timers, idle_per_second }
+        Self { term, renewals, lease_length, timers, idle_per_second }
     }
 
+    /// The time since this term's timers were created.
     fn now(&self) -> Moment {
         self.timers.origin.elapsed()
     }
@@ -130,7 +133,7 @@ impl Liveness {
         // round implies that it is.
         self.wait_for_quorum().await;
         *self.leases() = Leases::new(self.now());
-        let pause = self.lease / CHECKS_PER_LEASE;
+        let check_interval = self.lease_length / CHECKS_PER_LEASE;
         let mut batch = Vec::new();
         let mut last_check = Instant::now();
         let mut pace = Pace::new(ROUND_PAUSE);
@@ -142,9 +145,9 @@ impl Liveness {
                     }
                     self.answer(&mut batch).await;
                 }
-                () = tokio::time::sleep(pause.saturating_sub(last_check.elapsed())) => {}
+                () = tokio::time::sleep(check_interval.saturating_sub(last_check.elapsed())) => {}
             }
-            if last_check.elapsed() >= pause {
+            if last_check.elapsed() >= check_interval {
                 self.check_timers().await;
                 last_check = Instant::now();
             }
@@ -167,12 +170,12 @@ impl Liveness {
         let (mut now_reachable, mut replies_to_send, mut follow_ups) = (Vec::new(), Vec::new(), Vec::new());
         for Request { host, renewal, received, reply } in batch.drain(..) {
             let received = received.saturating_duration_since(self.timers.origin);
-            let RenewalDecision { reachable, answer: word, follow_up: due } =
-                self.term.raft.read_with_index(|state, at| {
+            let RenewalDecision { reachable, answer, follow_up } =
+                self.term.raft.read_with_index(|state, applied_index| {
                     decide_renewal(
                         &mut self.leases(),
                         state,
-                        at,
+                        applied_index,
                         host,
                         renewal,
                         received,
@@ -180,12 +183,12 @@ impl Liveness {
                     )
                 });
             now_reachable.extend(reachable);
-            follow_ups.extend(due);
-            replies_to_send.push((reply, word));
+            follow_ups.extend(follow_up);
+            replies_to_send.push((reply, answer));
         }
         self.propose(now_reachable).await;
-        for (reply, word) in replies_to_send {
-            match word {
+        for (reply, answer) in replies_to_send {
+            match answer {
                 Some(RenewalReply::Grant(grant)) => reply.grant(grant),
                 Some(RenewalReply::Refused(refused)) => reply.refuse(refused),
                 None => {}
@@ -216,9 +219,11 @@ impl Liveness {
         commands.iter().for_each(|command| self.leases().on_proposed(command, proposed.is_ok()));
         match proposed {
             Ok(replies) => {
-                let refused =
-                    commands.iter().zip(&replies).filter_map(|(of, reply)| Some((of, reply.rejected()?)));
-                refused.for_each(|(of, why)| tracing::info!(command = of.name(), %why, "refused by apply"));
+                let outcomes = commands.iter().zip(&replies);
+                let refused = outcomes.filter_map(|(command, reply)| Some((command, reply.rejected()?)));
+                for (command, why) in refused {
+                    tracing::info!(command = command.name(), %why, "refused by apply");
+                }
             }
             // An error means that the outcome is unknown: the entry may still be committed (rule P7).
             Err(error) => {
@@ -230,9 +235,9 @@ impl Liveness {
 
 fn log_command(due: &Command) {
     match due {
-        Command::HostReachable(at) => tracing::info!(host = %at.host, "host renews again"),
-        Command::HostUnreachable(at) => {
-            tracing::warn!(host = %at.host, "its lease expired without a renewal: the host is unreachable");
+        Command::HostReachable(back) => tracing::info!(host = %back.host, "host renews again"),
+        Command::HostUnreachable(lost) => {
+            tracing::warn!(host = %lost.host, "its lease expired without a renewal: the host is unreachable");
         }
         Command::FenceHost(fence) => {
             let (runners, waited_ms) = (fence.runners.len(), fence.waited_ms);

@@ -28,7 +28,7 @@ pub(super) struct DriverThreadRuntime {
 
 impl fmt::Debug for DriverThreadRuntime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("OwnThread").finish_non_exhaustive()
+        f.debug_struct("DriverThreadRuntime").finish_non_exhaustive()
     }
 }
 

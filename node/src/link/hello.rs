@@ -1,10 +1,10 @@
 //! The decisions about a `Hello`, the first message of a connecting agent: whether this cluster can accept
-//! it, which Raft entry to propose for it, and how to answer. There is no I/O here, so the simulation runs
+//! it, which Raft entry to propose for it, and how to answer. There is no I/O here, so the simulation tests run
 //! the same code.
 //!
-//! An accepted host gets a *host epoch*, which lasts until the leader *fences* the host, that is, declares
-//! the runners of the silent host dead. The cluster's *incarnation* is a counter that each restore or forced
-//! recovery raises.
+//! The leader *fences* a silent host by declaring its runners dead; the fence is said to *cover* them. An accepted
+//! host gets a *host epoch*, which lasts until the host is fenced. The cluster's *incarnation* is a counter that
+//! each restore or forced recovery raises.
 
 use std::collections::BTreeSet;
 
@@ -80,6 +80,7 @@ pub fn check_cluster(state: &State, hello: &v1::Hello) -> Result<(), Refusal> {
     }
     // After a restore, a host stays with the nodes of the older incarnation while they still serve it.
     // Accepting its hello would make this cluster take the host's list of runners as final (rule P30).
+    // `follows` is the incarnation that the host stays with, or 0 if it accepts a later one.
     if hello.follows != 0 && hello.follows < incarnation {
         return Err(Refusal::with_code(
             "later_incarnation",
@@ -89,7 +90,7 @@ pub fn check_cluster(state: &State, hello: &v1::Hello) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// The runner starts (runner and epoch) that the agent has already carried out, according to its hello.
+/// The starts that the agent has already carried out, according to its hello. An epoch identifies one start of a runner.
 #[must_use]
 pub fn known_starts(hello: &v1::Hello) -> BTreeSet<(RunnerId, Epoch)> {
     let key =
@@ -108,7 +109,7 @@ pub fn hello_entry(host: HostId, gateway: NodeId, hello: v1::Hello, at: Millis) 
 }
 
 /// Interprets the reply to the hello's entry, given the state after that entry. Returns the host epoch and
-/// the runner reports that are now committed.
+/// the keys of the runner reports that are now committed.
 ///
 /// # Errors
 /// The refusal to send instead of a `Welcome`.

@@ -12,10 +12,10 @@ use sha2::{Digest, Sha256};
 /// SHA-256 works on blocks of this size.
 const BLOCK_BYTES: usize = 64;
 
-/// Length of SHA-256.
+/// The length of a SHA-256 hash.
 const SIGNATURE_BYTES: usize = 32;
 
-/// Random and long enough that no two connections of a node share one.
+/// Connection ids are random, and long enough that no two connections of a node share one.
 const CONNECTION_ID_BYTES: usize = 8;
 
 /// The shortest time between two resets. It is low because a restarted node must reset thousands of agents,
@@ -52,7 +52,8 @@ impl ConnectionIdGenerator for RandomIds {
     }
 }
 
-/// HMAC-SHA-256 (RFC 2104).
+/// The key from which quinn derives reset tokens, as HMAC-SHA-256 (RFC 2104). The two hashes have already absorbed the key, combined
+/// with the inner and the outer padding of that standard.
 struct ResetKey {
     inner: Sha256,
     outer: Sha256,

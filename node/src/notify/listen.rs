@@ -22,6 +22,7 @@ const HEALTHY_AFTER: Duration = Duration::from_secs(30);
 /// Limits the back-off between two connection attempts to 32 s, since a person may be waiting for a button press to take effect.
 const FAILURES_COUNTED_MAX: u32 = 5;
 
+/// What the task of each connection needs to act on answers. `term` is this node's current term as leader.
 #[derive(Clone)]
 pub(super) struct Listener {
     pub(super) notifier: Notifier,
@@ -31,7 +32,8 @@ pub(super) struct Listener {
 /// Groups the ids of the channels that have buttons by the connection that they need. The key is a hash that changes whenever a channel
 /// of the group is added, replaced or removed.
 fn channels_by_connection(state: &State) -> BTreeMap<[u8; 32], Vec<String>> {
-    let mut shared: BTreeMap<_, Vec<&ChannelRecord>> = BTreeMap::new();
+    let mut groups: BTreeMap<_, Vec<&ChannelRecord>> = BTreeMap::new();
+    // `buttons_ms` is how long buttons work; 0 turns them off. Only messages that disclose the full text have buttons.
     let has_buttons =
         |row: &&ChannelRecord| row.preferences.buttons_ms != 0 && row.preferences.text == Disclosure::Full;
     for row in state.channels().filter(has_buttons) {
@@ -39,20 +41,21 @@ fn channels_by_connection(state: &State) -> BTreeMap<[u8; 32], Vec<String>> {
         match to.service {
             // Telegram allows only one reader per bot, so channels with the same bot share a connection.
             Service::Telegram => {
-                shared.entry((to.secret_url.reveal(), to.secret_token.reveal())).or_default().push(row)
+                groups.entry((to.secret_url.reveal(), to.secret_token.reveal())).or_default().push(row)
             }
-            Service::Ntfy => shared.entry((row.id.as_bytes(), &[][..])).or_default().push(row),
+            Service::Ntfy => groups.entry((row.id.as_bytes(), &[][..])).or_default().push(row),
             Service::Webhook | Service::Slack | Service::Email => {}
         }
     }
-    let source = |rows: Vec<&ChannelRecord>| {
+    let hash_and_ids = |rows: Vec<&ChannelRecord>| {
+        // `secret_key` signs a channel's buttons. Here it stands for one version of the channel.
         let keys: Vec<_> = rows.iter().map(|row| &row.secret_key).collect();
         (canonical::hash(&keys), rows.iter().map(|row| row.id.clone()).collect())
     };
-    shared.into_values().map(source).collect()
+    groups.into_values().map(hash_and_ids).collect()
 }
 
-/// Receives answers until `stop` is cancelled at the end of this node's leadership.
+/// Receives button presses and replies, together called answers, until `stop` is cancelled at the end of this node's leadership.
 pub(crate) async fn run(term: Term, notifier: Notifier, stop: CancellationToken) {
     let listener = Listener { notifier, term };
     let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::<_, AbortHandle>::new());
@@ -80,6 +83,7 @@ pub(crate) async fn run(term: Term, notifier: Notifier, stop: CancellationToken)
 }
 
 impl Listener {
+    /// Keeps one connection open for the channels `ids`, and reconnects with back-off whenever it ends.
     async fn listen(self, ids: Vec<String>) {
         let mut failures = 0;
         loop {
@@ -108,11 +112,11 @@ impl Listener {
         }
     }
 
-    /// Commits the id of the last received message, if given, and the reason why receiving fails (empty if it works), if that has
-    /// changed. Errors are ignored, since receiving an answer twice does no harm.
+    /// Commits a channel's receiving status, if there is a new `last_message_id` or if `failure` has changed. `failure` says why
+    /// receiving fails, and is empty if it works. Errors are ignored, since receiving an answer twice does no harm.
     pub(super) async fn record_status(&self, channel: &str, last_message_id: Option<String>, failure: &str) {
-        let known = self.term.raft.read(|state| state.channel(channel)?.progress.answers_failure.clone());
-        if last_message_id.is_some() || known.map(|known| known.why).unwrap_or_default() != failure {
+        let recorded = self.term.raft.read(|state| state.channel(channel)?.progress.answers_failure.clone());
+        if last_message_id.is_some() || recorded.map(|failed| failed.why).unwrap_or_default() != failure {
             let note = NoteListening {
                 channel: channel.into(),
                 last_answer_id: last_message_id,

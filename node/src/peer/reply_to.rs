@@ -8,9 +8,10 @@ use crate::link::hub::LinkHandle;
 
 /// Where to send the answer to a renewal.
 pub(crate) enum ReplyTo {
-    /// An agent of this node.
+    /// An agent that is connected to this node.
     AgentLink(LinkHandle),
-    /// An agent of another node. That node chose `ticket`, and uses it to find the agent's connection.
+    /// An agent that is connected to another node. That node chose `ticket`, and uses it to find the agent's connection. `answers` is
+    /// the queue of messages to that node.
     Peer { ticket: u64, answers: mpsc::Sender<v1::RelayedAnswer> },
 }
 

@@ -55,11 +55,16 @@ pub struct Options {
 pub struct Server {
     addresses: Addresses,
     raft: Handle,
+    /// The node's tasks, in groups that are stopped one after another.
     groups: Groups,
+    /// Closes the QUIC endpoint to which agents connect, and waits until they have been notified.
     close_waiter: CloseWaiter,
     fatal_errors: mpsc::Receiver<String>,
+    /// The parent of all task groups.
     root: Tasks,
+    /// The registered keys, against which TLS handshakes are checked. It holds a Raft handle until it is detached.
     registry: Arc<Registry>,
+    /// Detects that this node was removed from the cluster.
     removal: Removal,
     node: NodeId,
     /// Held until the databases are closed.
@@ -118,6 +123,7 @@ impl Server {
         let services = (clock, history, notifier, (&options.config.sessions, data_dir.path()));
         let peer_access = (dialer, registry.clone());
         let parts = NodeParts::new(&node, raft.clone(), tls, peer_access, services, &root, started)?;
+        // The private key seeds QUIC's stateless resets, because it is secret and survives restarts.
         let secret = credentials.key().pkcs8_der();
         let close_waiter = parts.start_link(&groups, sockets.quic, secret, periods(&options.config))?;
         parts.start_leader(&groups, options.config.daemon.idle_renewals_per_second, &options.config.quotas);
@@ -157,7 +163,7 @@ impl Server {
         let reason = tokio::select! {
             reason = raft.fatal() => reason,
             Some(reason) = fatal_errors.recv() => reason,
-            out = removal.wait_until_removed(raft.clone()) => return data_dir::removal_failure(self.node, &out, &self.data_dir),
+            source = removal.wait_until_removed(raft.clone()) => return data_dir::removal_failure(self.node, &source, &self.data_dir),
         };
         Failure::saying(
             Code::Fatal,
@@ -181,10 +187,10 @@ impl Server {
         raft.shutdown().await;
     }
 
-    /// Shuts down gracefully. First it protects the rest of the cluster: it turns on maintenance, which lets
-    /// runners outlive an outage, if this stop breaks the quorum (rule P13), and it transfers leadership.
-    /// Then it stops accepting connections, and ends API streams, the leader's loops, agents' connections,
-    /// background loops, calls in flight and Raft, in that order. Runners keep running.
+    /// Shuts down gracefully. If this stop breaks the quorum, the node first turns on maintenance, which lets
+    /// runners outlive the outage (rule P13). If the node leads, it transfers leadership. Then it stops accepting
+    /// connections, and ends API streams, the leader's loops, agents' connections, background loops,
+    /// calls in flight and Raft, in that order. Runners keep running.
     pub async fn drain(self) {
         let Self { raft, groups, close_waiter, root, registry, node, .. } = self;
         planned_stop::prepare(node, &raft).await;
@@ -193,6 +199,7 @@ impl Server {
             if !group.stop(STEP_GRACE).await {
                 tracing::debug!(group = name, "tasks did not end in time, they are left behind");
             }
+            // This group serves the agents' connections.
             if name == "link" {
                 close_waiter.wait().await;
             }
@@ -204,6 +211,7 @@ impl Server {
     }
 }
 
+/// How often node and agent exchange their full lists of runners, and how often an agent reports its load.
 fn periods(config: &Config) -> Periods {
     Periods {
         resync: Duration::from_secs(config.daemon.reconcile_interval_seconds),

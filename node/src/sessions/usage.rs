@@ -1,5 +1,5 @@
-//! Commits a host's report of the tokens that its sessions have used, and answers with their *grants*: the
-//! parts of a budget that they may spend without asking again (rules S9, S10 in docs/protocol.md).
+//! Commits a host's report of the tokens that its sessions have used, and answers with the sessions' *grants*. A
+//! grant is a part of a budget that a session may spend without asking again (rules S9, S10 in docs/protocol.md).
 
 use stratavore_model::{Actor, Command, HostId, State};
 use stratavore_proto::v1::{UsageAnswer, UsageReports};
@@ -14,9 +14,11 @@ impl Sessions {
         // Catch up first. An outdated state could hand out a grant that the host has already returned through
         // another node.
         self.raft.linearize().await?;
+        // The leader's clock, or else this node's, but never earlier than the time in the replicated state.
         let now = || self.raft.leader_time_or(id::now()).max(self.raft.read(State::now));
         let (reports, time) = (Reports::new(host, usage), now());
         for command in self.raft.read(|state| reports.commands(state, time)) {
+            // The other commands renew budgets whose period has ended. That is this node's doing, not the host's.
             let is_from_host = matches!(command, Command::ChargeUsage(_));
             self.propose(if is_from_host { Actor::Host(host) } else { Actor::Node(self.node) }, command)
                 .await?;

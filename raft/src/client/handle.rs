@@ -38,8 +38,8 @@ use crate::types::{LogId, TypeConfig};
 /// Maximum size of one encoded entry (rule P23 in docs/protocol.md).
 pub const ENTRY_BYTES_MAX: usize = 1 << 20;
 
-/// Maximum proposals awaiting commit on one node; further callers wait. It is more than one sync of the log covers, and it limits the
-/// memory that waiting proposals take.
+/// Maximum proposals awaiting commit on one node; further callers wait. The limit bounds the memory that waiting proposals take. It
+/// is larger than the number of proposals that one sync of the log covers.
 const PROPOSALS_MAX: usize = 4096;
 
 /// How long shutdown waits for the databases to close. This normally takes a few milliseconds after the core has ended.
@@ -71,18 +71,25 @@ pub struct Handle {
     pub(crate) shared: Arc<Shared>,
 }
 
+/// What all clones of a [`Handle`] share.
 pub(crate) struct Shared {
     pub(crate) core: Core,
     pub(crate) log: LogStore,
     pub(crate) state: StateStore,
     pub(crate) counters: Arc<Counters>,
+    /// One permit for each proposal that awaits its commit.
     pub(crate) in_flight: Semaphore,
+    /// Writes proposals in batches while this node leads.
     pub(crate) batcher: Batcher,
+    /// While this node leads, has a quorum confirm that it still does, for linearizable reads.
     pub(crate) read_rounds: ReadRounds,
+    /// Passes requests on to the leader while another node leads.
     pub(crate) forwarder: Forwarder,
+    /// When this node's state was last confirmed to be up to date.
     pub(crate) confirmed: LastConfirmation,
     /// Becomes true when this node learns that it was removed from the cluster.
     pub(crate) removed: watch::Sender<bool>,
+    /// Background tasks that are aborted when the last handle is dropped.
     tasks: [AbortHandle; 3],
     /// These tasks hold a [`Handle`] while they make requests, so they must end before the databases can close.
     request_tasks: Mutex<Vec<JoinHandle<()>>>,
@@ -107,9 +114,9 @@ impl std::fmt::Debug for Handle {
 impl Handle {
     pub(crate) fn start(raft: Raft, stores: Stores, network: Network, timings: RaftTimings) -> Self {
         let Stores { log, state, counters, fatal } = stores;
-        let (sender, leadership) = watch::channel(Leadership::default());
+        let (leadership_sender, leadership) = watch::channel(Leadership::default());
         let removed = watch::Sender::new(false);
-        let watcher = watch_core(raft.clone(), sender, removed.clone(), fatal.clone());
+        let watcher = watch_core(raft.clone(), leadership_sender, removed.clone(), fatal.clone());
         let size_limiter = bound::run(raft.clone(), log.clone());
         let core = Core::new(raft, leadership, fatal);
         let (broken_stream_sender, broken_streams) = mpsc::channel(BROKEN_STREAMS_MAX);
@@ -179,8 +186,8 @@ impl Handle {
         self.shared.state.applied()
     }
 
-    /// Subscribes to the ids and events that each batch of applied entries changed. A receiver that lags must start again from
-    /// [`Self::read`].
+    /// Subscribes to a summary of each batch of applied entries: the ids of what it changed, and its events. A receiver that lags must
+    /// start again from [`Self::read`].
     #[must_use]
     pub fn changes(&self) -> broadcast::Receiver<Arc<AppliedBatch>> {
         self.shared.state.changes()
@@ -224,7 +231,8 @@ impl Handle {
         Ok(events::newest(&self.shared.state.db())?)
     }
 
-    /// The id of the newest event at or before `id`. This may be the last trimmed event. Returns `None` if `id` lies before that one.
+    /// The id of the newest event at or before `id`. This may be the last trimmed event. Returns `None` if `id` lies before the last
+    /// trimmed event.
     ///
     /// # Errors
     /// When the database cannot be read.
@@ -251,8 +259,8 @@ impl Handle {
     /// A sample of the node's raft metrics.
     #[must_use]
     pub fn metrics(&self) -> RaftMetrics {
-        let core = self.raft().metrics();
-        let core = core.borrow_watched();
+        let receiver = self.raft().metrics();
+        let core = receiver.borrow_watched();
         let counters = &self.shared.counters;
         let (commit_latency, sync_latency) = counters.latencies();
         let index = |id: &Option<LogId>| id.as_ref().map_or(0, LogId::index);
@@ -272,6 +280,7 @@ impl Handle {
             apply_batches: Counters::read(&counters.apply_batches),
             apply_panics: Counters::read(&counters.apply_panics),
             snapshots_installed: Counters::read(&counters.snapshots_installed),
+            // The reserve is a file that holds disk space, and is deleted to make room when the disk is full.
             reserve_present: reserve::present(&self.shared.state.layout().reserve()),
         }
     }
@@ -310,13 +319,13 @@ impl Handle {
             return;
         }
         drop(self);
-        let all = async {
+        let all_closed = async {
             for mut closed in closed {
                 // The sender is dropped when the database is closed; it never sends.
                 while closed.changed().await.is_ok() {}
             }
         };
-        if tokio::time::timeout(CLOSE_TIMEOUT, all).await.is_err() {
+        if tokio::time::timeout(CLOSE_TIMEOUT, all_closed).await.is_err() {
             tracing::warn!("the databases are still in use by a reader; they close when it ends");
         }
     }

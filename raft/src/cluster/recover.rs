@@ -3,7 +3,7 @@
 //! cluster from the old one (rules P1 and P19 in docs/protocol.md).
 //!
 //! The high-water mark, or "mark", is a file outside the log that records how far the log had been synced. It shows which acknowledged
-//! entries are lost.
+//! entries are lost. The log's "tail" is a summary of the log as it is now: its vote, and its last, purged and committed positions.
 
 use std::fs;
 use std::io;
@@ -59,8 +59,8 @@ pub struct Recovered {
 }
 
 /// Keeps what is readable in the data directory, and raises the incarnation. Damaged databases are renamed with the suffix `.damaged`. An
-/// interrupted recovery must be repeated before the node runs again. If the interrupted one was [`recover_lost_quorum`], this function
-/// continues that one.
+/// interrupted recovery must be repeated before the node runs again. If [`recover_lost_quorum`] was interrupted, this function
+/// continues it instead.
 ///
 /// # Errors
 /// When the directory holds no cluster, a different cluster or a cluster with other voters, or when neither the log nor the state can be
@@ -76,14 +76,15 @@ pub async fn recover_accept_loss(data_dir: &Path, params: RecoverParams) -> Resu
     let stores = salvage(&layout, identity, &mut dropped)?;
     let voters: Vec<u64> = stores.state.image().membership.voter_ids().collect();
     if voters.iter().any(|voter| *voter != params.node_id.0) {
-        // If data was dropped, the recovery stays marked as unfinished so that the node cannot start. Its log now lacks entries that it
-        // acknowledged, and the rewritten mark no longer shows that.
+        // If data was dropped, the recovery stays marked as unfinished so that the node cannot start. The log now lacks entries that the
+        // node acknowledged, and the rewritten mark no longer shows that.
         if dropped.is_empty() {
             recovering::end(&layout)?;
         }
         return Err(OpenError::OtherVoters { dir: data_dir.to_path_buf(), voters: voters.len() });
     }
-    let recovered = commit_recovery(stores, params, dropped, false).await?;
+    let remove_others = false;
+    let recovered = commit_recovery(stores, params, dropped, remove_others).await?;
     recovering::end(&layout)?;
     Ok(recovered)
 }
@@ -96,9 +97,11 @@ pub(crate) async fn raise_incarnation_alone(
     dropped: Vec<String>,
 ) -> Result<Recovered, OpenError> {
     let identity = Identity { node_id: params.node_id, cluster_id: params.cluster_id };
-    commit_recovery(open_stores(layout, identity)?, params, dropped, true).await
+    let remove_others = true;
+    commit_recovery(open_stores(layout, identity)?, params, dropped, remove_others).await
 }
 
+/// Runs Raft just long enough to commit the new incarnation and, with `remove_others`, the removal of all other nodes.
 async fn commit_recovery(
     stores: Stores,
     params: RecoverParams,
@@ -108,9 +111,9 @@ async fn commit_recovery(
     let (handle, server) = start(stores, RaftTimings::default(), None).await?;
     drop(server);
     let last_kept = handle.metrics().last_applied;
-    let n = handle.read(model::State::incarnation) + 1;
+    let incarnation = handle.read(model::State::incarnation) + 1;
     let reason = if remove_others { "recover --accept-loss --lost-quorum" } else { "recover --accept-loss" };
-    let raise = RaiseIncarnation { n, nonce: params.nonce, reason: reason.into() };
+    let raise = RaiseIncarnation { n: incarnation, nonce: params.nonce, reason: reason.into() };
     let is_other_node = |node: &&model::NodeRecord| !node.removed && node.id != params.node_id;
     let others: Vec<_> = handle.read(|state| {
         let remove_others = remove_others && state.node(params.node_id).is_some();
@@ -122,7 +125,7 @@ async fn commit_recovery(
         propose(&handle, entry).await?;
     }
     handle.shutdown().await;
-    Ok(Recovered { incarnation: n, last_kept, dropped })
+    Ok(Recovered { incarnation, last_kept, dropped })
 }
 
 /// Commits an entry, and turns a refusal of its command into an error.
@@ -147,13 +150,13 @@ pub(crate) fn salvage(
     let mark = MarkFile::open(&layout.mark()).ok().flatten();
     let acknowledged = mark.as_ref().map(|file| file.written().clone()).unwrap_or_default();
     let (log, tail) = salvage_log(layout, &identity, &state, &acknowledged, dropped)?;
-    let mut file = match mark {
+    let mut mark_file = match mark {
         Some(file) => file,
         None => replace_mark(layout)?,
     };
     let kept = Mark { vote: tail.vote, last: tail.last.or(tail.purged), purged: tail.purged };
-    file.write(kept).map_err(OpenError::io(layout.mark()))?;
-    assemble(log, tail, file, state, counters, fatal)
+    mark_file.write(kept).map_err(OpenError::io(layout.mark()))?;
+    assemble(log, tail, mark_file, state, counters, fatal)
 }
 
 fn replace_mark(layout: &Layout) -> Result<MarkFile, OpenError> {
@@ -198,7 +201,8 @@ fn salvage_log(
     dropped: &mut Vec<String>,
 ) -> Result<(DB, Tail), OpenError> {
     let path = layout.log();
-    let opened = db::open_log(&path, false, Recovery::KeepPrefix)
+    let create_if_missing = false;
+    let opened = db::open_log(&path, create_if_missing, Recovery::KeepPrefix)
         .and_then(|log| Ok((scan(&path, &log)?, log)))
         .map(|(scan, log)| (log, scan));
     let (log, tail) = match opened {
@@ -241,6 +245,7 @@ fn reconcile_log(
     dropped: &mut Vec<String>,
 ) -> io::Result<Tail> {
     let mut batch = WriteBatch::default();
+    // This column family holds the single values ("cells") of the log. `seal` adds a checksum to a value.
     let meta = family(log, META)?;
     let last_kept = tail.last.max(tail.purged).max(state.image().applied);
     if last_kept < acknowledged.last {

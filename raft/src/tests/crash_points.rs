@@ -31,12 +31,15 @@ use crate::tests::conformance::identity;
 use crate::tests::reopen::{blanks, sample_log};
 use crate::types::{LogEntry, Member, Membership, Vote, log_id};
 
-const DIR: &str = "STRATAVORE_CRASH_DIR";
-const POINT: &str = "STRATAVORE_CRASH_POINT";
+const DIR_VARIABLE: &str = "STRATAVORE_CRASH_DIR";
+/// Holds the script's name (its kind), a space, and the number of the point at which to abort.
+const POINT_VARIABLE: &str = "STRATAVORE_CRASH_POINT";
 
 /// Far more crash points than any script has. A test that gets this far fails.
 const POINTS_MAX: u64 = 400;
 
+/// The child's scripts. The journal lines `last` and `truncating` carry a term and an index, `vote` carries a term, and the
+/// others an index.
 struct Script {
     layout: Layout,
     journal: File,
@@ -44,7 +47,7 @@ struct Script {
 
 impl Script {
     fn acknowledged(&mut self, what: &str) {
-        // One write: the page cache outlives the process.
+        // A single write needs no sync, because the page cache outlives the process.
         self.journal.write_all(format!("{what}\n").as_bytes()).unwrap();
     }
 
@@ -52,6 +55,7 @@ impl Script {
         open_stores(&self.layout, identity()).unwrap()
     }
 
+    /// Appends to the log, votes, truncates and purges. `blanks` makes empty entries of a term for a range of indexes.
     async fn log(&mut self) {
         let mut log = self.open().log;
         log.blocking_append(blanks(1, 0..10)).await.unwrap();
@@ -78,13 +82,14 @@ impl Script {
         self.acknowledged("last 5 32");
     }
 
+    /// Applies entries and builds a snapshot, twice. `sample_log` makes the entries up to an index.
     async fn build(&mut self) {
         let stores = self.open();
         let mut machine = StateMachine::new(stores.state.clone());
         for (from, upto) in [(0, 6), (7, 12)] {
-            let last = format!("applied {upto}");
+            let line = format!("applied {upto}");
             apply(&mut machine, sample_log(upto).split_off(from)).await;
-            self.acknowledged(&last);
+            self.acknowledged(&line);
             machine.build_snapshot().await.unwrap();
             self.acknowledged(&format!("snapshot {upto}"));
         }
@@ -95,6 +100,7 @@ impl Script {
         recover_lost_quorum(self.layout.root(), recovery()).await.unwrap();
     }
 
+    /// Installs the snapshot of another node, whose directory the test has copied to `source`.
     async fn install(&mut self) {
         let source_node = open_stores(&Layout::new(&self.layout.root().join("source")), identity()).unwrap();
         let offered = StateMachine::new(source_node.state).get_current_snapshot().await.unwrap().unwrap();
@@ -123,10 +129,12 @@ async fn apply(machine: &mut StateMachine, entries: Vec<LogEntry>) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "run as a child process by the crash point tests"]
 async fn child() {
-    let dir = PathBuf::from(std::env::var_os(DIR).expect("started by a crash point test"));
-    let (kind, point) = std::env::var(POINT).ok().and_then(|at| Some(owned(at.split_once(' ')?))).unwrap();
+    let dir = PathBuf::from(std::env::var_os(DIR_VARIABLE).expect("started by a crash point test"));
+    let (kind, point) =
+        std::env::var(POINT_VARIABLE).ok().and_then(|value| Some(owned(value.split_once(' ')?))).unwrap();
     let journal = OpenOptions::new().append(true).create(true).open(dir.join("journal")).unwrap();
     let mut script = Script { layout: Layout::new(&dir), journal };
+    // From here on, the process aborts when it reaches the point with this number.
     sync_point::arm(point.parse().unwrap());
     match kind.as_str() {
         "log" => script.log().await,
@@ -147,8 +155,8 @@ fn owned((kind, point): (&str, &str)) -> (String, String) {
 fn run_child(dir: &Path, kind: &str, point: u64) -> Vec<String> {
     let output = Command::new(std::env::current_exe().unwrap())
         .args(["tests::crash_points::child", "--exact", "--ignored", "--nocapture", "--test-threads=1"])
-        .env(DIR, dir)
-        .env(POINT, format!("{kind} {point}"))
+        .env(DIR_VARIABLE, dir)
+        .env(POINT_VARIABLE, format!("{kind} {point}"))
         .output()
         .unwrap();
     let journal = fs::read_to_string(dir.join("journal")).unwrap_or_default();
@@ -228,6 +236,7 @@ async fn p19_a_death_at_any_point_of_the_log_loses_nothing_acknowledged() {
 }
 
 async fn check_state(stores: &Stores, journal: &[String]) {
+    // The image is the state in memory, with the position up to which it is applied.
     let applied_index = |stores: &Stores| stores.state.image().applied.map_or(0, |id| id.index());
     let applied = applied_index(stores);
     // The page cache survives a process's death, so the state's write-ahead log is intact.
@@ -301,6 +310,7 @@ async fn create_one_of_three_voters(layout: &Layout) {
     entries.truncate(8);
     apply(&mut StateMachine::new(stores.state.clone()), entries).await;
     log.close().await.unwrap();
+    // Wait until both databases are closed, which drops the senders of these channels.
     let closed = [stores.log.closed(), stores.state.closed()];
     drop((log, stores));
     for mut closed in closed {
@@ -317,14 +327,14 @@ async fn p1_a_forced_recovery_that_died_must_be_repeated_before_the_node_runs() 
         let dir = tempfile::tempdir().unwrap();
         create_one_of_three_voters(&Layout::new(dir.path())).await;
         let journal = run_child(dir.path(), "recover", point);
-        let run = || {
+        let start_node = || {
             let Identity { node_id, cluster_id } = identity();
             let (data_dir, timings) = (dir.path().to_path_buf(), RaftTimings::default());
             open(OpenParams { data_dir, node_id, cluster_id, timings, connector: None })
         };
         let ended = journal.last().is_some_and(|line| line == "end");
         if !ended {
-            match run().await {
+            match start_node().await {
                 Err(OpenError::HalfRecovered { flags, .. }) => {
                     assert!(flags.contains("--lost-quorum"), "{point}: {flags}");
                     refused += 1;
@@ -334,6 +344,7 @@ async fn p1_a_forced_recovery_that_died_must_be_repeated_before_the_node_runs() 
                     drop(server);
                     let voters = handle.membership().voters().count();
                     let incarnation = handle.read(stratavore_model::State::incarnation);
+                    // A recovery leaves one voter and raises the incarnation from 1 to 2. Both must have happened, or neither.
                     assert!(matches!((voters, incarnation), (3, 1) | (1, 2)), "{point}: {voters} voters");
                     handle.shutdown().await;
                 }
@@ -349,7 +360,7 @@ async fn p1_a_forced_recovery_that_died_must_be_repeated_before_the_node_runs() 
                 Err(other) => panic!("{point}: {other}"),
             }
         }
-        let (handle, server) = run().await.unwrap();
+        let (handle, server) = start_node().await.unwrap();
         drop(server);
         assert!(handle.read(stratavore_model::State::incarnation) >= 2, "{point}");
         assert_eq!(handle.membership().voters().count(), 1, "{point}");

@@ -33,8 +33,10 @@ pub(crate) struct Node {
     dir: TempDir,
     timings: RaftTimings,
     pub(crate) address: SocketAddr,
+    /// `None` while the node is stopped.
     handle: Option<Handle>,
     server: JoinHandle<()>,
+    /// How many connections this node has tried to open to its peers.
     pub(crate) dials: Arc<AtomicUsize>,
     connections: Connections,
 }
@@ -42,6 +44,7 @@ pub(crate) struct Node {
 /// A node's accepted connections: cut when it is stopped, as if its process had exited.
 type Connections = Arc<Mutex<Vec<std::net::TcpStream>>>;
 
+/// Connects to peers over plain TCP, and counts each attempt in `dials`.
 pub(crate) fn connector(dials: Arc<AtomicUsize>) -> Connector {
     Arc::new(move |peer: Peer| {
         dials.fetch_add(1, Ordering::Relaxed);
@@ -73,7 +76,7 @@ impl Node {
         let address = listener.local_addr().unwrap();
         let cluster_id = identity().cluster_id;
         if id == 1 {
-            let first = entry(model::Actor::System, init());
+            let first = entry(model::Actor::System, init_cluster());
             let raft_address = address.to_string();
             bootstrap(dir.path(), BootstrapParams { node_id: NodeId(1), cluster_id, raft_address, first })
                 .await
@@ -136,10 +139,10 @@ async fn serve(
     connections: &Connections,
 ) -> (Handle, JoinHandle<()>) {
     let (handle, server) = open(params).await.unwrap();
-    let kept = connections.clone();
+    let accepted = connections.clone();
     let incoming = TcpListenerStream::new(listener).map(move |stream| {
         let stream = stream?.into_std()?;
-        kept.lock().unwrap().push(stream.try_clone()?);
+        accepted.lock().unwrap().push(stream.try_clone()?);
         TcpStream::from_std(stream)
     });
     let serving =
@@ -151,7 +154,7 @@ pub(crate) fn entry(actor: model::Actor, command: model::Command) -> model::Entr
     model::Entry { actor, request_id: None, at: model::Millis(1000), term: None, command }
 }
 
-fn init() -> model::Command {
+fn init_cluster() -> model::Command {
     model::Command::InitCluster(Box::new(model::command::InitCluster {
         cluster: identity().cluster_id,
         nonce: [1; 16],
@@ -208,8 +211,8 @@ pub(crate) async fn assert_same_state(a: &Node, b: &Node, index: u64) {
     // On a busy machine, an election may append another entry, so wait until both nodes are at the same index.
     let equally_far = async {
         loop {
-            let ((at_a, digest_a), (at_b, digest_b)) = (a.handle().digest(), b.handle().digest());
-            if at_a == at_b {
+            let ((index_a, digest_a), (index_b, digest_b)) = (a.handle().digest(), b.handle().digest());
+            if index_a == index_b {
                 return (digest_a, digest_b);
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -233,9 +236,10 @@ pub(crate) async fn cluster_with(timings: RaftTimings) -> BTreeMap<u64, Node> {
     let leader = nodes[&1].handle();
     propose(leader, 0..10).await;
     for id in 2..=3 {
+        // A membership change names the membership that the caller has seen.
         let seen = leader.membership();
         leader.add_learner(&seen, NodeId(id), nodes[&id].address.to_string()).await.unwrap();
-        // A second change based on the view from before the first is refused.
+        // A second change is refused, because `seen` is now out of date.
         let (_socket, dead) = refusing_port();
         assert!(leader.add_learner(&seen, NodeId(9), dead).await.is_err());
     }
@@ -259,19 +263,19 @@ async fn three_voters_agree_and_survive_their_leader() {
 
     nodes.get_mut(&1).unwrap().stop().await;
     let mut leadership = nodes[&2].handle().leadership();
-    let new = tokio::time::timeout(TIMEOUT, async {
+    let election = tokio::time::timeout(TIMEOUT, async {
         let other = |id: NodeId| id != NodeId(1);
         leadership.wait_for(|now| now.leader.is_some_and(other)).await.unwrap().leader.unwrap()
     });
-    let new = new.await.expect("another leads");
-    let last = propose(nodes[&new.0].handle(), 60..70).await;
+    let new_leader = election.await.expect("another leads");
+    let last = propose(nodes[&new_leader.0].handle(), 60..70).await;
     assert_same_state(&nodes[&2], &nodes[&3], last).await;
-    nodes[&new.0].handle().linearize().await.unwrap();
+    nodes[&new_leader.0].handle().linearize().await.unwrap();
 
     // The dead peer is dialled with back-off, not in a loop; how often depends on how long the writes take.
-    let dials = nodes[&new.0].dials.clone();
+    let dials = nodes[&new_leader.0].dials.clone();
     let (before, began) = (dials.load(Ordering::Relaxed), Instant::now());
-    propose(nodes[&new.0].handle(), 70..200).await;
+    propose(nodes[&new_leader.0].handle(), 70..200).await;
     let (more, took) = (dials.load(Ordering::Relaxed) - before, began.elapsed());
     let bound = 100 + DIALS_PER_SECOND_MAX * usize::try_from(took.as_secs()).unwrap();
     assert!(more < bound, "{more} connection attempts in {took:?}");
@@ -281,6 +285,7 @@ async fn three_voters_agree_and_survive_their_leader() {
 async fn a_leader_with_a_stuck_disk_still_commits_through_its_followers() {
     let nodes = cluster().await;
     let leader = nodes[&1].handle();
+    // Until this is dropped, nothing in the leader's directory can be synced to disk.
     let stuck = StuckDisk::below(nodes[&1].data_dir());
     // Each proposal commits although the leader has not synced it to its own disk.
     propose(leader, 10..30).await;

@@ -131,8 +131,10 @@ async fn wait_until_started(app: &App, launched: &Runner) -> Result<Runner> {
     Ok(runner)
 }
 
+/// Returns the name of the runner to attach to when the user names none.
 async fn only_or_newest(app: &App) -> Result<String> {
-    let live = runners::live_of(app, "").await?;
+    let any_project = "";
+    let live = runners::live_of(app, any_project).await?;
     // Prefer a runner that has left the queue, because a queued one has no terminal yet.
     let Some(newest) =
         live.iter().find(|runner| runner.state() != RunnerState::Pending).or_else(|| live.first())
@@ -164,6 +166,8 @@ async fn attach_across_restarts(
             .await
             .ok()
             .and_then(|answer| answer.ok()?.runner);
+        // A runner with a session runs a coding agent, whose questions are shown during the attach. If the lookup failed, assume
+        // that the runner has one.
         options.questions_of = match &runner {
             Some(runner) => next_start::has_session(runner).then(|| runner.id.clone()),
             None => Some(name.clone()),
@@ -211,6 +215,7 @@ async fn attach_across_restarts(
                 }
             }
         };
+        // `may_follow` says whether another start may follow this exit.
         if options.raw
             || !(next_start::is_waiting_for_restart(&end.runner)
                 || next_start::may_follow(&end.runner, &end.exit))
@@ -242,7 +247,8 @@ struct EndedStart {
     runner: Runner,
 }
 
-/// Attaches until the current start ends or the user detaches. Also returns the epoch of that start, if it is known.
+/// Attaches until the current start ends or the user detaches. Also returns the epoch of that start, if it is known. `greet` prints
+/// the line that says how to detach.
 async fn attach_to_start(
     app: &App,
     options: &AttachOptions,
@@ -256,23 +262,27 @@ async fn attach_to_start(
             .next("stratavore attach --help")
     })?;
     let name = &options.runner;
+    // `Progress` is the state that survives a reconnect. `answers` lets this terminal answer the program's queries, such as for the
+    // cursor position.
     let progress = Progress::new(AttachOptions {
         answers: !options.raw && input::kind() == Kind::Terminal,
         ..options.clone()
     });
     let size = raw::window_size();
-    let (wire, first) =
+    // A `Wire` is an attach stream that reconnects by itself.
+    let (wire, first_response) =
         Wire::open(app.client()?, &format!("attach to {name}"), progress.open_request(size)).await?;
     let greeting = (!options.raw && greet)
         .then(|| format!("attached to {name}; detach: {}", describe_keys(detach_keys)));
     if let Some(greeting) = &greeting {
         view::print_message(greeting);
     }
+    // The first of several detach keys is also the prefix for answering questions.
     let prefix = detach_keys.split_once(',').map(|(first, _)| describe_keys(first));
     let (questions, question_task) = questions::open(app.client()?, options.questions_of.clone(), prefix);
     let mut attachment = Attachment::new(options.clone(), wire, progress, parser, greeting, questions)?;
     let end = tokio::select! {
-        end = Box::pin(attachment.run(first)) => end,
+        end = Box::pin(attachment.run(first_response)) => end,
         never = Box::pin(question_task) => match never {},
     };
     let (epoch, unsent) = (attachment.epoch(), attachment.unsent());
@@ -288,7 +298,7 @@ async fn attach_to_start(
 fn report_exit(name: &str, runner: &Runner, exit: &Exit) -> Result<ExitCode> {
     if exit.code.is_none() && exit.signal.is_none() {
         let host = if runner.host.is_empty() { String::new() } else { format!(" on host {}", runner.host) };
-        let next = match exit.reason.as_str() {
+        let advice = match exit.reason.as_str() {
             "program_missing" => "install it there, or give its full path".into(),
             "workdir_missing" => format!(
                 "make it there, take yours along with --from ., or stratavore projects set {} --path DIR",
@@ -301,7 +311,7 @@ fn report_exit(name: &str, runner: &Runner, exit: &Exit) -> Result<ExitCode> {
         let cause = if reason_has_details { runner.reason.clone() } else { view::runner::exit_detail(exit) };
         return Err(Failure::new(ExitWith::Generic, format!("{name} has failed{host}"))
             .cause(cause)
-            .next(next));
+            .next(advice));
     }
     view::print_message(&crate::filter::one_line(&format!("{name} {}", view::runner::exit_text(exit))));
     OK

@@ -59,6 +59,7 @@ pub(super) async fn run(app: &App, args: PolicyArgs) -> Result<()> {
     match args.command.unwrap_or(PolicyCommand::List { project: None }) {
         PolicyCommand::Add { choice, project, tool, pattern, request_id } => {
             let (project, pattern) = (project.unwrap_or_default(), pattern.unwrap_or_default());
+            // The request id is filled in below, with the one that `mutate` passes to `call`.
             let rule = AddPolicyRequest { request_id: String::new(), project, tool, pattern, choice };
             let call = async |channel, request_id| {
                 client::inbox(channel).add_policy(AddPolicyRequest { request_id, ..rule.clone() }).await

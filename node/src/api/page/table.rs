@@ -9,6 +9,7 @@ use stratavore_proto::v1::{GetOverviewResponse, OverviewRow};
 
 use super::rows::Key;
 
+/// The most rows in one response.
 const PAGE_MAX: usize = 2000;
 /// The most removals that are remembered. A client that has missed an older one must load all rows again.
 const REMOVED_MAX: usize = 10_000;
@@ -17,8 +18,8 @@ const REMOVED_MAX: usize = 10_000;
 pub(super) struct Entry {
     pub(super) project: ProjectName,
     pub(super) row: OverviewRow,
-    /// The title for people with only the viewer role. It is set if the row's title and detail come from a conversation, which they may
-    /// not read.
+    /// The title for people with only the viewer role. It is set if the row's title and detail come from a session's conversation,
+    /// which viewers may not read.
     pub(super) title_for_viewers: Option<String>,
 }
 
@@ -26,8 +27,11 @@ pub(super) struct Entry {
 pub(super) struct Table {
     /// The number of the latest change.
     revision: u64,
+    /// The revision at which each session or runner last changed.
     revisions: BTreeMap<Key, u64>,
+    /// The rows, by the revision of their last change.
     entries: BTreeMap<u64, Entry>,
+    /// The project and id of each removed row, by the revision of its removal.
     removed: BTreeMap<u64, (ProjectName, String)>,
     /// The revision of the newest removal that was dropped from `removed`.
     forgotten: u64,
@@ -46,6 +50,7 @@ impl Table {
         self.revisions.keys().copied()
     }
 
+    /// Inserts or replaces a row, or removes it if `entry` is `None`. Setting the same content again is no change.
     pub(super) fn set(&mut self, key: Key, entry: Option<Entry>) {
         if self.revisions.get(&key).and_then(|revision| self.entries.get(revision)) == entry.as_ref() {
             return;
@@ -70,10 +75,12 @@ impl Table {
 
     /// Returns the updates for a client at `position`, and the client's position after them.
     pub(super) fn since(&self, position: Option<Position>, roles: &Roles) -> (GetOverviewResponse, Position) {
-        let known =
-            position.filter(|it| it.removals >= self.forgotten && it.rows.max(it.removals) <= self.revision);
-        let from = known.unwrap_or(Position { rows: 0, removals: self.revision });
-        let mut response = GetOverviewResponse { reset: known.is_none(), ..Default::default() };
+        // A client must start again if it has missed a forgotten removal, or if it is ahead of this table.
+        let resumable = position.filter(|client| {
+            client.removals >= self.forgotten && client.rows.max(client.removals) <= self.revision
+        });
+        let from = resumable.unwrap_or(Position { rows: 0, removals: self.revision });
+        let mut response = GetOverviewResponse { reset: resumable.is_none(), ..Default::default() };
         let mut to = Position { rows: self.revision, removals: self.revision };
         let may_view = |project: &ProjectName| roles.has(UserRole::Viewer, Some(project));
         for (revision, entry) in

@@ -1,5 +1,5 @@
-//! The timers of `stratavore attach`. They report a lost connection and undelivered input, remove the notice from the terminal's last
-//! line, and limit the waits for the next detach key and for the delivery of input before a detach.
+//! The timers of `stratavore attach`. They report a lost connection and undelivered input in a notice on the terminal's last line, and
+//! remove notices again. They also limit two waits: for the next key of the detach sequence, and for input to be delivered before a detach.
 
 use std::time::Duration;
 
@@ -16,14 +16,17 @@ const LOST_AFTER: Duration = Duration::from_secs(5);
 const STALLED_AFTER: Duration = Duration::from_secs(3);
 
 impl Attachment<'_> {
+    /// When to report that the connection (`wire`) is lost.
     fn lost_due(&self) -> Option<Instant> {
         self.wire.lost_at().filter(|_| !self.is_loss_reported).map(|at| at + LOST_AFTER)
     }
 
+    /// When to report undelivered input.
     fn stall_due(&self) -> Option<Instant> {
         self.stalled_input.filter(|stall| !stall.is_reported).map(|stall| stall.since + STALLED_AFTER)
     }
 
+    /// When to remove the current notice.
     fn notice_due(&self) -> Option<Instant> {
         self.notice?.until()
     }
@@ -41,7 +44,7 @@ impl Attachment<'_> {
         all.into_iter().flatten().min()
     }
 
-    /// Handles all timers that have expired.
+    /// Handles all timers that have expired. Returns `Some` if the attachment must end.
     pub(super) fn on_timer(&mut self) -> Option<End> {
         let now = Instant::now();
         let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
@@ -50,13 +53,13 @@ impl Attachment<'_> {
         }
         if is_due(self.lost_due()) {
             self.is_loss_reported = true;
-            let fork = self
+            let fork_hint = self
                 .options
                 .may_fork
                 .then(|| format!("; or go on now: stratavore fork {}", self.options.runner));
             self.show_notice_as(
                 Notice::Lost,
-                &format!("the connection is lost; reconnecting{}", fork.unwrap_or_default()),
+                &format!("the connection is lost; reconnecting{}", fork_hint.unwrap_or_default()),
             );
         }
         if is_due(self.stall_due()) {
@@ -67,6 +70,7 @@ impl Attachment<'_> {
             ));
         }
         if self.key_timeout_at.take_if(|at| *at <= now).is_some() {
+            // The keys that were held back did not become a detach sequence, so they are ordinary input.
             let held = self.keyboard.as_mut().map(DetachParser::on_timeout).unwrap_or_default();
             self.forward(&held);
         }
