@@ -9,6 +9,8 @@ PREFIX ?= $(if $(filter 0,$(shell id -u)),/usr/local,$(HOME)/.local)
 PROGRAMS := stratavore stratavored stratavore-agent
 # The whole workspace selects the features, so that every target shares one build of the dependencies.
 RELEASE_BUILD := cargo build --release --workspace
+# The test harness and the child program that it starts.
+CHAOS := --bin stratavore-chaos --bin stratavore-probe
 UP := --nodes 3 --agents 2
 # For example UP_FLAGS="--with-postgres --with-rabbitmq".
 UP_FLAGS ?=
@@ -59,7 +61,7 @@ demo-budget: build ## five projects share three hosts; a budget ends, a limit pa
 
 demo-inbox: build ## Claude Code asks, and is answered from the command line, the page and a message
 	@deploy/packages.sh agents && deploy/agents.sh claude
-	@$(RELEASE_BUILD) --quiet --bin stratavore-stub --bin stratavore-chaos
+	@$(RELEASE_BUILD) --quiet --bin stratavore-stub $(CHAOS)
 	@deploy/demo-inbox.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" \
 	  "$(CARGO_TARGET_DIR)/release/stratavore-chaos" "$(CACHE)/agents/bin"
 
@@ -68,7 +70,7 @@ demo-failover: build ## kill nodes, silence and shut down hosts, put a clock wro
 
 demo-history: build ## launches under dying Postgres and RabbitMQ; then log, tables and messages are compared
 	@deploy/packages.sh history
-	@$(RELEASE_BUILD) --bin stratavore-chaos
+	@$(RELEASE_BUILD) $(CHAOS)
 	@deploy/demo-history.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-chaos"
 
 down: ## stop the local cluster and its runners
@@ -125,7 +127,7 @@ bench: export PATH := $(CACHE)/bin:$(PATH)
 bench: build ## figures as lines of "name value unit", beside etcd's
 	@deploy/packages.sh bench || echo "going on without etcd" >&2
 	@deploy/agents.sh claude
-	@$(RELEASE_BUILD) --bin stratavore-chaos --bin stratavore-sim
+	@$(RELEASE_BUILD) $(CHAOS) --bin stratavore-sim
 	@"$(CARGO_TARGET_DIR)/release/stratavore-chaos" bench
 
 sim: packages cargo ## play 500 seeds of the simulation, two days of steady load and a year of budgets, and say what was tried
