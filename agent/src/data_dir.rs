@@ -1,5 +1,6 @@
-//! The agent's data directory: the paths in it, and the lock that makes one agent its only owner. Each *epoch* (one start of a runner)
-//! has a directory in it, written by its *shim*, the process that owns the runner's terminal and outlives the agent.
+//! The agent's data directory: the paths in it, and the lock that makes one agent its only owner. An *epoch* is one start of a runner,
+//! and a `RunnerKey` identifies it. Each epoch has a subdirectory, which is written by the runner's *shim*: the process that owns the
+//! runner's terminal and outlives the agent.
 
 use std::fs::{DirBuilder, File};
 use std::io;
@@ -31,7 +32,7 @@ impl DataDir {
         Ok(Self { root: std::path::absolute(root)? })
     }
 
-    /// Creates the directory and its parts, private to this user.
+    /// Creates the directory and the subdirectories `pki` and `runners`, private to this user.
     ///
     /// # Errors
     /// File system errors.
@@ -109,23 +110,24 @@ impl DataDir {
     /// [`LockError::Held`] when another process has it.
     pub(crate) fn lock(&self) -> Result<Lock, LockError> {
         let path = self.root.join(LOCK);
-        take(&path)?.ok_or(LockError::Held { path })
+        try_lock(&path)?.ok_or(LockError::Held { path })
     }
 }
 
-/// Locks this host's socket directory. This keeps an agent from running on a copy of the data directory: the copy has a lock of its
-/// own, and its agent would consider the original's running shims dead.
+/// Locks this host's socket directory. This keeps an agent from running on a copy of the data directory, which the lock in
+/// that directory cannot do. Such an agent would consider the original's running shims dead.
 ///
 /// # Errors
 /// [`LockError::HostHeld`] when another process has it.
 pub(crate) fn lock_host(sockets: &Path) -> Result<Lock, LockError> {
     let path = sockets.join(LOCK);
-    take(&path)?.ok_or(LockError::HostHeld { path })
+    try_lock(&path)?.ok_or(LockError::HostHeld { path })
 }
 
-fn take(path: &Path) -> Result<Option<Lock>, LockError> {
-    let taken = lock::take(path).map_err(|source| LockError::Io { path: path.to_owned(), source })?;
-    Ok(taken.map(|file| Lock { _file: file }))
+/// Locks the file at `path`. Returns `None` if another process holds the lock.
+fn try_lock(path: &Path) -> Result<Option<Lock>, LockError> {
+    let locked = lock::take(path).map_err(|source| LockError::Io { path: path.to_owned(), source })?;
+    Ok(locked.map(|file| Lock { _file: file }))
 }
 
 /// A lock that is held until this value is dropped or the process dies.

@@ -8,7 +8,7 @@ use crate::data_dir::DataDir;
 use crate::epoch::RunnerKey;
 use crate::runner::Client;
 
-/// The clients of running shims, one for each start of a runner.
+/// The connections to running shims. A `Client` is one connection, and a `RunnerKey` identifies one start of a runner.
 #[derive(Debug)]
 pub(crate) struct Registry {
     dir: DataDir,
@@ -20,6 +20,7 @@ impl Registry {
         Self { dir, clients: Mutex::new(BTreeMap::new()) }
     }
 
+    /// The agent's data directory.
     pub(crate) fn dir(&self) -> &DataDir {
         &self.dir
     }

@@ -1,5 +1,5 @@
-//! The identities that can send commands, and their registered keys. The table of keys decides who a caller is; a certificate only carries
-//! a key to the node.
+//! The identities that can send commands, and their registered keys. The table of keys decides who a caller is; a certificate is only the
+//! means by which a caller presents its key to the node.
 
 use std::fmt;
 use std::str::FromStr;
@@ -15,7 +15,7 @@ use crate::time::Millis;
 /// Identifies a public key: the SHA-256 of its SubjectPublicKeyInfo (SPKI).
 pub type SpkiHash = [u8; 32];
 
-/// Who requested an entry. Text form: `system`, `node/1`, `host/ID`, `user/NAME`.
+/// Who requested an entry of the Raft log. Text form: `system`, `node/1`, `host/ID`, `user/NAME`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub enum Actor {
     /// The cluster itself: a background task of the leader, or the code that creates or recovers a cluster.
@@ -81,10 +81,10 @@ impl Role {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct KeyRecord {
     pub spki: SpkiHash,
-    /// Never [`Actor::System`].
+    /// Whose key it is. Never [`Actor::System`].
     pub identity: Actor,
     pub registered_at: Millis,
-    /// The token that admitted it; none for the first node and admin, and for renewed keys.
+    /// The join token with which the key was registered; none for the first node and admin, and for renewed keys.
     pub token: Option<TokenId>,
     pub removed: bool,
     /// Set if the row stands for a secret, such as an API token, instead of a public key.
@@ -101,7 +101,7 @@ pub struct UserRecord {
     /// `None` means admin. Read it through [`Self::roles`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub roles: Option<Arc<Roles>>,
-    /// How often rights were taken away. Nodes close the person's connections each time.
+    /// How many times rights were taken away from this user. Nodes close the user's connections each time.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub demotions: u32,
 }

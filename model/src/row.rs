@@ -27,23 +27,33 @@ use crate::token::TokenRecord;
 #[repr(u8)]
 pub enum Table {
     Cluster = 1,
+    /// The cluster's time.
     Clock = 2,
     Node = 3,
     User = 4,
     Host = 5,
+    /// The registered keys of nodes, hosts and users.
     Key = 6,
+    /// Join tokens.
     Token = 7,
     Project = 8,
     Runner = 9,
+    /// Remembered requests, so that a retry is not applied twice.
     Dedup = 10,
+    /// Runs of consecutive events in the event log.
     Segment = 11,
+    /// How far the events have been exported.
     History = 12,
     Session = 13,
     Secret = 14,
     Schedule = 15,
+    /// What sessions spend at AI model providers, with budgets and prices.
     Spending = 16,
+    /// Questions of AI agents to people.
     Question = 100,
+    /// Rules that answer such questions automatically.
     Policy = 101,
+    /// Ways of notifying a person, such as a webhook.
     Channel = 110,
 }
 
@@ -96,6 +106,7 @@ pub enum RowKey {
     Token(TokenId),
     Project(ProjectName),
     Runner(RunnerId),
+    /// A request is identified by its id and its sender.
     Dedup(Uuid, Actor),
     /// A segment (a run of consecutive events) is identified by its first event.
     Segment(EventId),

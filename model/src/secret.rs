@@ -15,6 +15,7 @@ use crate::time::Millis;
 pub struct SecretRecord {
     /// The owner, in the form that [`holder`] returns.
     pub holder: String,
+    /// The name of the environment variable.
     pub name: String,
     pub secret_value: SecretBytes,
     pub set_at: Millis,
@@ -29,6 +30,7 @@ pub fn holder(person: &Actor, project: Option<&ProjectName>) -> String {
 /// The secrets that a person's runner in a project gets, by name. The person's take precedence over the project's.
 #[must_use]
 pub fn variables(state: &State, person: &Actor, project: &ProjectName) -> BTreeMap<String, String> {
+    // The person's secrets come last, so they overwrite the project's in the map.
     let all = state.secrets_of(holder(person, Some(project))).chain(state.secrets_of(holder(person, None)));
     all.map(|secret| (secret.name.clone(), String::from_utf8_lossy(secret.secret_value.reveal()).into()))
         .collect()

@@ -43,30 +43,32 @@ pub fn alter_rows(data_dir: &Path, digest: AlteredDigest) -> Result<Altered, Ope
         return Err(OpenError::NotInitialized { dir: data_dir.to_path_buf() });
     }
     let path = active_database(&layout)?;
-    let store = StateDb::open(&path, false)?;
-    Ok(Altered { projects: rewrite(&store, digest).map_err(OpenError::io(&path))? })
+    let create = false;
+    let store = StateDb::open(&path, create)?;
+    Ok(Altered { projects: alter_paths(&store, digest).map_err(OpenError::io(&path))? })
 }
 
-fn rewrite(store: &StateDb, digest: AlteredDigest) -> io::Result<Vec<String>> {
-    let raw = store.db()?;
-    let rows = family(raw, ROWS)?;
+/// Appends [`PATH_SUFFIX`] to the path of every project, and returns the names of the projects.
+fn alter_paths(store: &StateDb, digest: AlteredDigest) -> io::Result<Vec<String>> {
+    let db = store.db()?;
+    let rows_family = family(db, ROWS)?;
     let mut batch = WriteBatch::default();
     let mut names = Vec::new();
-    for item in raw.iterator_cf(rows, IteratorMode::Start) {
+    for item in db.iterator_cf(rows_family, IteratorMode::Start) {
         let (key, value) = item.map_err(to_io)?;
         if let model::Row::Project(project) = decode_row(&value)? {
             names.push(project.name.to_string());
             let path = [project.path.as_str(), PATH_SUFFIX].concat();
             let altered = model::ProjectRecord { path, ..model::ProjectRecord::clone(&project) };
-            batch.put_cf(rows, key, encode_row(&altered.into()));
+            batch.put_cf(rows_family, key, encode_row(&altered.into()));
         }
     }
-    raw.write(batch).map_err(to_io)?;
+    db.write(batch).map_err(to_io)?;
     if digest == AlteredDigest::Recomputed {
         let mut batch = WriteBatch::default();
-        put_digest(raw, &mut batch, &store.load()?.digest())?;
-        raw.write(batch).map_err(to_io)?;
+        put_digest(db, &mut batch, &store.load()?.digest())?;
+        db.write(batch).map_err(to_io)?;
     }
-    raw.flush_wal(true).map_err(to_io)?;
+    db.flush_wal(true).map_err(to_io)?;
     Ok(names)
 }

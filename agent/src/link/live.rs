@@ -49,11 +49,15 @@ pub(super) enum End {
 /// One link; dropping it closes the connection.
 #[derive(Debug)]
 pub(super) struct LiveLink {
+    /// The serial number of the connection, by which the shell tells links apart.
     pub(super) id: u64,
+    /// The id of the gateway.
     pub(super) node: u64,
+    /// When the link was established.
     pub(super) since: Instant,
     pub(super) outbox: mpsc::Sender<v1::AgentMessage>,
     pub(super) certificates: mpsc::Receiver<v1::CertificateResponse>,
+    /// Updates of the list of trusted nodes.
     pub(super) trust: mpsc::Receiver<v1::TrustUpdate>,
     /// Updated whenever the node answers a lease renewal. The value is how long a host without runners may pause its renewals, in ms.
     pub(super) granted: watch::Receiver<u32>,
@@ -77,7 +81,7 @@ impl LiveLink {
         let (trust_updates, trust) = mpsc::channel(TRUST_UPDATES_MAX);
         let (grants, granted) = watch::channel(0);
         let (writes, written) = watch::channel(Written::default());
-        let _ended = inputs.send(Input::LinkUp { serial, welcome, sender: outbox.clone() }).await;
+        let _shell_ended = inputs.send(Input::LinkUp { serial, welcome, sender: outbox.clone() }).await;
         let mut tasks = JoinSet::new();
         tasks.spawn(write(send, outgoing, connection.clone(), writes));
         let sinks =
@@ -144,6 +148,7 @@ fn reason(error: &ConnectionError) -> String {
     }
 }
 
+/// Writes the queued messages to the control stream, and publishes its progress in `writes`.
 async fn write(
     mut send: SendStream,
     mut outgoing: mpsc::Receiver<v1::AgentMessage>,
@@ -165,10 +170,13 @@ async fn write(
 
 /// Where the messages of one link go.
 struct Sinks {
+    /// The link's id.
     serial: u64,
+    /// The shell's queue.
     inputs: mpsc::Sender<Input>,
     certificate: mpsc::Sender<v1::CertificateResponse>,
     trust_updates: mpsc::Sender<v1::TrustUpdate>,
+    /// Feeds [`LiveLink::granted`].
     grants: watch::Sender<u32>,
     connection: quinn::Connection,
 }
@@ -213,13 +221,14 @@ impl Sinks {
     async fn dispatch(&self, message: FromNode) -> bool {
         match message {
             FromNode::Certificate(response) => {
+                // This fails if the queue is full, that is, for a response that nobody has asked for.
                 let _unasked = self.certificate.try_send(response);
                 true
             }
             FromNode::Trust(update) => self.trust_updates.send(update).await.is_ok(),
             // A refusal ends this link; the agent must connect again.
             message @ FromNode::Refused(_) => {
-                let _ended = self.inputs.send(Input::Message(self.serial, message)).await;
+                let _shell_ended = self.inputs.send(Input::Message(self.serial, message)).await;
                 self.connection.close(VarInt::from_u32(CLOSE_BYE), b"refused");
                 false
             }

@@ -2,6 +2,9 @@
 //!
 //! The store on the nodes holds the memory as a set of changes. A session starts with all of them applied, and uploads its own
 //! changes. If two sessions change the same file, their changes are merged by lines.
+//!
+//! A `Gateway` makes calls to the nodes. The `owner` of a session's directory performs file operations, if necessary in a process
+//! under the runner's Unix account. Its methods `install_memory` and `changed_memory` run the functions of those names in this file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -22,10 +25,11 @@ const FILE_BYTES_MAX: u64 = 256 * 1024;
 /// The text of each file, by its path in the memory folder.
 type Files = BTreeMap<String, String>;
 
-/// The files that a session has changed, with their old and new text. `order` is one more than the highest `order` among the
-/// changes that the session had seen.
+/// The files that a session has changed, with their old and new text. A new file is only in `after`, and a deleted one only in
+/// `before`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Change {
+    /// Changes are applied in this order. It is one more than the highest `order` among the changes that the session had seen.
     order: u64,
     before: Files,
     after: Files,
@@ -34,6 +38,7 @@ pub(super) struct Change {
 /// The files of a session's memory folder as the store knows them. The host keeps this in a record file, to find later changes.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct StoredMemory {
+    /// The highest `order` among the changes that `files` includes.
     order: u64,
     files: Files,
 }
@@ -41,6 +46,7 @@ pub(super) struct StoredMemory {
 impl StoredMemory {
     fn apply(&mut self, Change { order, before, after }: Change) {
         self.order = self.order.max(order);
+        // A deletion takes effect only if nobody else has changed the file since.
         self.files.retain(|name, text| after.contains_key(name) || before.get(name) != Some(text));
         for (name, new) in after {
             let old = before.get(&name).map_or("", String::as_str);
@@ -83,11 +89,12 @@ pub(super) async fn install(
     .await
 }
 
+/// The blocking part of [`install`]. `changes` are those from the store.
 pub(super) fn install_memory(mut changes: Vec<Change>, dir: PathBuf, record: PathBuf) -> Result<(), Error> {
     changes.sort_by_key(|change| change.order);
     let mut known = StoredMemory::default();
     changes.into_iter().for_each(|change| known.apply(change));
-    let stored = serde_json::to_vec(&known)?;
+    let new_record = serde_json::to_vec(&known)?;
     let (unstored, current) = changed_memory(dir.clone(), record.clone(), Vec::new())?;
     known.apply(unstored);
     current
@@ -101,7 +108,7 @@ pub(super) fn install_memory(mut changes: Vec<Change>, dir: PathBuf, record: Pat
         path.parent().map_or(Ok(()), fs::create_dir_all)?;
         fs::write(path, text)?;
     }
-    Ok(fs::write(record, stored)?)
+    Ok(fs::write(record, new_record)?)
 }
 
 /// Stores what has changed in the session's folder.
@@ -123,7 +130,8 @@ pub(super) async fn publish(
     blocking(move || Ok(owner.open(&record, Access::Replace)?.write_all(&serde_json::to_vec(&known)?)?)).await
 }
 
-/// Returns the changes in `dir` since the record file was written, and the new content for the record file.
+/// Returns the changes in `dir` since the record file was written, and the new content for the record file. The `secrets` are
+/// redacted from every file.
 pub(super) fn changed_memory(
     dir: PathBuf,
     record: PathBuf,

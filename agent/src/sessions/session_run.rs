@@ -3,7 +3,8 @@
 //!
 //! The loops copy the program's transcripts into the journal (the run's append-only log), upload the journal and report the
 //! session's state, take checkpoints (snapshots of the work tree), and forward questions. Uploads go to the store on the nodes. A
-//! turn is one message from the user and all the work that follows from it.
+//! turn is one message from the user and all the work that follows from it. A run's epoch is the number that identifies it,
+//! and its plan says what it needs to start and how far it has got.
 
 use std::cmp::Reverse;
 use std::path::Path;
@@ -41,6 +42,7 @@ pub(crate) struct SessionRun {
     pub(super) sessions: Arc<Sessions>,
     pub(super) session_dir: SessionDir,
     pub(super) plan: RunPlan,
+    /// Makes calls to the nodes on behalf of this run.
     pub(super) gateway: Gateway,
     /// The values to redact from everything that is stored.
     pub(super) secrets: Vec<String>,
@@ -61,8 +63,8 @@ pub(crate) struct SessionRun {
 pub(super) struct JournalView {
     pub(super) length: u64,
     pub(super) summary: SessionSummary,
-    /// Whether the program was within a turn when it was last seen running and not being stopped. It is `None` if it was never seen
-    /// so.
+    /// Whether the program was within a turn at the last poll. Polls count only while the program runs and is not being stopped; before
+    /// the first such poll it is `None`.
     pub(super) busy: Option<bool>,
     /// The turn of the newest permanent checkpoint. One that is taken within a turn is only kept until the next.
     checkpointed_turn: u32,
@@ -75,6 +77,7 @@ pub(super) async fn manage(sessions: Arc<Sessions>, session_dir: SessionDir, pla
     let lock = sessions.lock_of(&session_dir.session);
     let runner = plan.runner.clone();
     if plan.start.kind != Kind::Command {
+        // The rank decides how early the run is stopped if memory runs short.
         let rank = Rank { priority: plan.priority, created_ms: Reverse(plan.created_ms) };
         locked(&sessions.ranks).insert(runner.clone(), rank);
     }
@@ -152,14 +155,15 @@ async fn prepare_and_follow(
 
 /// The state of the plan's runner, or `None` if the runner has ended.
 fn runner_state(sessions: &Sessions, plan: &RunPlan) -> Option<RunnerState> {
-    let (key, data): (RunnerKey, _) = (plan.runner.parse().ok()?, sessions.registry.dir());
+    let (key, data_dir): (RunnerKey, _) = (plan.runner.parse().ok()?, sessions.registry.dir());
     if let Some(client) = sessions.registry.client(&key) {
         return Some(client.observation().state())
             .filter(|state| !matches!(state, RunnerState::Terminated | RunnerState::Failed));
     }
-    let dir = data.runner(&key);
-    let has_ended =
-        !dir.exists() || matches!(exit::read(&dir), Ok(Some(_))) || read_unstarted_exit(data, &key).is_some();
+    let dir = data_dir.runner(&key);
+    let has_ended = !dir.exists()
+        || matches!(exit::read(&dir), Ok(Some(_)))
+        || read_unstarted_exit(data_dir, &key).is_some();
     (!has_ended).then_some(RunnerState::Starting)
 }
 
@@ -218,6 +222,7 @@ impl SessionRun {
             }))
         })
         .await?;
+        // An empty operation, to fill `view` from the journal.
         session_run.journal(|_, _| Ok(())).await?;
         Ok(session_run)
     }
@@ -239,10 +244,10 @@ impl SessionRun {
         let session_run = Arc::clone(self);
         blocking(move || {
             let mut journal = locked(&session_run.journal);
-            let done = work(&session_run, &mut journal)?;
+            let result = work(&session_run, &mut journal)?;
             locked(&session_run.view).update(&journal);
             session_run.changed.notify_one();
-            Ok(done)
+            Ok(result)
         })
         .await
     }
@@ -276,6 +281,7 @@ impl SessionRun {
             view.update(journal);
             view.summary.attached =
                 is_running && client.is_some_and(|client| client.observation().viewers > 0);
+            // If the proxy to the AI model holds back a request, for a budget or a rate limit, show that instead.
             let proxy_wait = session_run
                 .sessions
                 .meter
@@ -364,8 +370,9 @@ impl SessionRun {
 
     async fn checkpoint_loop(self: &Arc<Self>, ended: &CancellationToken) {
         let period = Duration::from_secs(self.sessions.config.checkpoint_seconds.max(1).into());
-        let (mut last, mut attempted_turn) = (Instant::now(), 0);
+        let (mut attempted_at, mut attempted_turn) = (Instant::now(), 0);
         let mut link = self.sessions.link.subscribe();
+        // Treat the current connection to a node as new, so that the first round uploads whatever the store lacks.
         link.mark_changed();
         while ended.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
             let JournalView { summary, busy, checkpointed_turn, .. } = locked(&self.view).clone();
@@ -376,9 +383,9 @@ impl SessionRun {
                 self.set_problem(Err(error));
             }
             if (why == Why::Turn && summary.turns > attempted_turn)
-                || last.elapsed() >= period * if is_idle { IDLE_FACTOR } else { 1 }
+                || attempted_at.elapsed() >= period * if is_idle { IDLE_FACTOR } else { 1 }
             {
-                (last, attempted_turn) = (Instant::now(), summary.turns);
+                (attempted_at, attempted_turn) = (Instant::now(), summary.turns);
                 let stored = self.checkpoint(why).await;
                 self.set_problem(stored.and(self.share_memory().await));
             }
@@ -434,8 +441,8 @@ impl SessionRun {
             if journal.has_end { Ok(()) } else { journal.append([Record::End { cut, by_itself }]) }
         })
         .await?;
-        let lines = Box::pin(self.upload_missing()).await;
-        let stored = lines.and(self.checkpoint(Why::End).await).and(self.share_memory().await);
+        let uploaded = Box::pin(self.upload_missing()).await;
+        let stored = uploaded.and(self.checkpoint(Why::End).await).and(self.share_memory().await);
         let is_stored = stored.is_ok();
         self.set_problem(stored);
         self.sessions.meter.flush(&self.plan.runner).await;

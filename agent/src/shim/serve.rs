@@ -2,8 +2,9 @@
 //! `poll`, and allocates almost nothing while idle.
 //!
 //! A *viewer* is a client that is attached to the runner's terminal, and the *driver* is the one viewer that may type. The *stop
-//! sequence* sends SIGINT, SIGTERM and SIGKILL in turn. The *fence* keeps the runner's processes together: a cgroup (its *leaf*), or a
-//! PID namespace whose pid 1 is our own *init* process. After the runner has ended, the shim stays until the agent *dismisses* it.
+//! sequence* sends SIGINT, SIGTERM and SIGKILL in turn. The *fence* keeps the runner's processes together. It is a cgroup, called the
+//! *leaf*, or a PID namespace whose pid 1 is our own *init* process. After the runner has ended, the shim stays until the agent
+//! *dismisses* it.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -42,18 +43,23 @@ const LINGER_MS: u64 = 10_000;
 pub(super) struct Shim {
     pub(super) program: Program,
     pub(super) fence: Fence,
+    /// A terminal emulator that keeps a copy of the program's screen.
     pub(super) screen: Option<Screen>,
+    /// Orders the answers to the program's terminal queries, such as the one for the cursor position.
     pub(super) queries: Queries,
     pub(super) log: LogWriter,
     pub(super) log_dir: PathBuf,
     pub(super) exit_file: ExitFile,
     pub(super) state: State,
     pub(super) stop_sequence: StopSequence,
+    /// When the runner must be stopped if its host has no more contact with the cluster.
     pub(super) deadline: Deadline,
     pub(super) clients: Vec<Client>,
+    /// The client id of the driver.
     pub(super) driver: Option<u64>,
     /// For each input id, how many bytes the program has been given, so that resent input is not typed twice.
     pub(super) taken: Taken,
+    /// The id for the next client.
     pub(super) next_client: u64,
     command_ended: Option<ProcessExit>,
     /// Whether all of the runner's processes have exited.
@@ -129,7 +135,7 @@ impl Shim {
     /// # Errors
     /// Only when `poll` itself fails.
     pub(super) fn run(&mut self, signals: &OwnedFd, mut listeners: Listeners) -> io::Result<()> {
-        // A command that ended before the first poll has left its SIGCHLD in the descriptor already.
+        // A command that ended before the first poll has left its SIGCHLD in `signals` already.
         while !self.is_over() {
             let ready = self.wait(signals, &listeners)?;
             for stream in &ready.outputs {
@@ -139,10 +145,10 @@ impl Shim {
                 self.program.flush_input();
             }
             if ready.signals {
-                self.signals(signals);
+                self.handle_signals(signals);
             }
             if ready.init {
-                self.init_report();
+                self.read_init_report();
             }
             for (at, readable, writable) in ready.clients {
                 self.serve_client(at, readable, writable);
@@ -161,6 +167,7 @@ impl Shim {
             self.answer_queries();
             if self.idle_cleanup_at.is_some_and(|at| boottime_ms() >= at) {
                 self.idle_cleanup_at = None;
+                // The fallback socket, in case a logout deletes the first one.
                 listeners.open_second();
                 release_code_pages();
             }
@@ -197,9 +204,9 @@ impl Shim {
     /// others.
     fn publish(&mut self, stream: Stream, data: &[u8]) {
         let offset = self.log.end();
-        let snapshots = self.screen.is_some();
+        let has_screen = self.screen.is_some();
         for client in &mut self.clients {
-            client.output(offset, stream, data, &self.log_dir, snapshots);
+            client.output(offset, stream, data, &self.log_dir, has_screen);
             client.flush();
         }
         self.log.output(if stream == Stream::Err { log_kind::ERR } else { log_kind::OUT }, data);
@@ -209,12 +216,13 @@ impl Shim {
         }
     }
 
-    fn signals(&mut self, signals: &OwnedFd) {
+    fn handle_signals(&mut self, signals: &OwnedFd) {
         while let Some(number) = next_signal(signals) {
             if number == Signal::TERM.as_raw() {
                 // The host is shutting down and signals every process: neither the command nor a user requested this end.
                 self.shutdown = true;
-                self.stop(false, "host_shutdown");
+                let force = false;
+                self.stop(force, "host_shutdown");
             }
         }
         self.reap();
@@ -226,7 +234,7 @@ impl Shim {
             match fork::wait() {
                 WaitResult::Ended(pid, ended) if pid == self.program.child_pid => {
                     // An init reports the command's exit itself. If there is no report, the init was killed, and the command with it.
-                    self.init_report();
+                    self.read_init_report();
                     self.command_ended = self.command_ended.or(Some(ended));
                 }
                 WaitResult::Ended(..) => {}
@@ -240,6 +248,7 @@ impl Shim {
         self.after_reaping();
     }
 
+    /// If the command has ended, finishes the runner, or begins to stop the processes that the command has left behind.
     fn after_reaping(&mut self) {
         if self.finished || self.command_ended.is_none() {
             return;
@@ -251,7 +260,8 @@ impl Shim {
         }
     }
 
-    fn init_report(&mut self) {
+    /// Reads the command's exit status from the init process, if there is one. The report is read only once.
+    fn read_init_report(&mut self) {
         let Some(report) = &self.program.init_report else { return };
         let mut bytes = [0; 64];
         let read = rustix::io::read(report, &mut bytes).unwrap_or(0);
@@ -273,6 +283,7 @@ impl Shim {
         }
     }
 
+    /// Executes one step of the stop sequence.
     pub(super) fn step(&mut self, step: StopAction) {
         if let Some(leaf) = &self.fence.leaf {
             // Frozen processes see no signal but KILL (rule P11 in docs/protocol.md).

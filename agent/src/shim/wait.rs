@@ -16,10 +16,13 @@ use crate::clock::boottime_ms;
 #[derive(Default)]
 pub(super) struct Ready {
     pub(super) signals: bool,
+    /// A new client is connecting.
     pub(super) accept: bool,
     /// The init process of the runner's PID namespace has reported the command's exit.
     pub(super) init: bool,
+    /// The program's output streams that can be read.
     pub(super) outputs: Vec<Stream>,
+    /// The program can take more input.
     pub(super) input: bool,
     /// For each ready client: its index, whether it is readable, and whether it is writable.
     pub(super) clients: Vec<(usize, bool, bool)>,
@@ -30,8 +33,8 @@ impl Shim {
     ///
     /// # Errors
     /// Only when `poll` itself fails.
-    pub(super) fn wait(&self, signals: &OwnedFd, listener: &Listeners) -> io::Result<Ready> {
-        let mut fds = vec![PollFd::new(signals, PollFlags::IN), PollFd::new(listener, PollFlags::IN)];
+    pub(super) fn wait(&self, signals: &OwnedFd, listeners: &Listeners) -> io::Result<Ready> {
+        let mut fds = vec![PollFd::new(signals, PollFlags::IN), PollFd::new(listeners, PollFlags::IN)];
         let mut streams = Vec::with_capacity(2);
         if let Some(report) = &self.program.init_report {
             fds.push(PollFd::new(report, PollFlags::IN));
@@ -42,11 +45,11 @@ impl Shim {
                 fds.push(PollFd::from_borrowed_fd(fd, PollFlags::IN));
             }
         }
-        let input = self.program.wants_to_write().map(|fd| {
+        let input_index = self.program.wants_to_write().map(|fd| {
             fds.push(PollFd::from_borrowed_fd(fd, PollFlags::OUT));
             fds.len() - 1
         });
-        let first = fds.len();
+        let first_client = fds.len();
         for client in &self.clients {
             // Backpressure: while the program does not read its input, the shim does not read from the client that types (the driver).
             let throttled = self.driver == Some(client.id) && self.program.pending_input() > INPUT_MAX;
@@ -59,12 +62,12 @@ impl Shim {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }
-        let any = |at: usize| !fds[at].revents().is_empty();
-        let mut ready = Ready { signals: any(0), accept: any(1), ..Default::default() };
-        ready.init = self.program.init_report.is_some() && any(2);
-        ready.outputs.extend(streams.iter().filter(|(at, _)| any(*at)).map(|(_, stream)| *stream));
-        ready.input = input.is_some_and(any);
-        for (at, fd) in fds[first..].iter().enumerate() {
+        let is_ready = |at: usize| !fds[at].revents().is_empty();
+        let mut ready = Ready { signals: is_ready(0), accept: is_ready(1), ..Default::default() };
+        ready.init = self.program.init_report.is_some() && is_ready(2);
+        ready.outputs.extend(streams.iter().filter(|(at, _)| is_ready(*at)).map(|(_, stream)| *stream));
+        ready.input = input_index.is_some_and(is_ready);
+        for (at, fd) in fds[first_client..].iter().enumerate() {
             let events = fd.revents();
             let readable = events.intersects(PollFlags::IN | PollFlags::HUP | PollFlags::ERR);
             if !events.is_empty() {
@@ -76,7 +79,9 @@ impl Shim {
 
     /// How long `poll` may wait.
     fn timeout(&self) -> Option<Timespec> {
+        // A shim that the agent has dismissed waits only a limited time for clients to read the remaining output.
         let linger = self.dismissed.then_some(self.linger_until);
+        // The times, in ms since boot, at which the event loop has something to do.
         let wakes = [
             self.stop_sequence.deadline().or(linger),
             self.deadline.wake_ms(),

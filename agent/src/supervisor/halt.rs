@@ -14,18 +14,18 @@ use crate::epoch::RunnerKey;
 /// A halt in progress.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Halt {
-    finish: HaltCause,
+    cause: HaltCause,
     /// Whether [`Effect::Exit`] has been emitted.
     finished: bool,
 }
 
 /// Stops every runner and starts no new ones; [`Effect::Exit`] follows when nothing is running. This works without a connection to a
 /// node. If the host is removed during a halt, the removal becomes the halt's cause.
-pub fn on_halt(core: &mut Core, finish: HaltCause, reason: &str, out: &mut Effects) {
+pub fn on_halt(core: &mut Core, cause: HaltCause, reason: &str, out: &mut Effects) {
     match &mut core.halt {
-        Some(halt) if finish == HaltCause::Removed && !halt.finished => halt.finish = finish,
+        Some(halt) if cause == HaltCause::Removed && !halt.finished => halt.cause = cause,
         Some(_) => return,
-        None => core.halt = Some(Halt { finish, finished: false }),
+        None => core.halt = Some(Halt { cause, finished: false }),
     }
     let keys: Vec<RunnerKey> = core.runners.keys().cloned().collect();
     for key in keys {
@@ -41,10 +41,11 @@ pub fn on_halt(core: &mut Core, finish: HaltCause, reason: &str, out: &mut Effec
 /// cluster has acknowledged the ends, so that the runners can be restarted elsewhere without delay.
 pub(super) fn finish_when_done(core: &mut Core, out: &mut Effects) {
     let Some(halt) = core.halt.as_mut().filter(|halt| !halt.finished) else { return };
-    let reported = halt.finish != HaltCause::HostShutdown || core.runners.is_empty() || !core.lease.is_up();
-    if reported && core.runners.values().all(|entry| entry.phase == Phase::Ended) {
+    // A runner's entry is removed when its end is acknowledged. The lease is up while the agent is connected.
+    let may_exit = halt.cause != HaltCause::HostShutdown || core.runners.is_empty() || !core.lease.is_up();
+    if may_exit && core.runners.values().all(|entry| entry.phase == Phase::Ended) {
         halt.finished = true;
-        out.push(Effect::Exit(halt.finish));
+        out.push(Effect::Exit(halt.cause));
     }
 }
 
@@ -54,11 +55,13 @@ pub(super) fn execute_stop(core: &mut Core, key: &RunnerKey, out: &mut Effects) 
     let Some((force, reason)) = entry.want.stop() else { return };
     let reason = reason.to_owned();
     match entry.phase {
+        // No shim has been started in these phases.
         Phase::Postponed | Phase::RecordingIntent | Phase::IntentRecorded => {
             entry.phase = Phase::EndingUnstarted;
             out.push(Effect::EndUnstarted { key: key.clone(), state: v1::RunnerState::Terminated, reason });
         }
-        Phase::Live if entry.stop_sent.is_none_or(|sent| force && !sent) => {
+        // A stop request is repeated only to turn it into a forced one.
+        Phase::Live if entry.stop_sent.is_none_or(|was_forced| force && !was_forced) => {
             entry.stop_sent = Some(force);
             out.push(Effect::Stop { key: key.clone(), force, reason });
         }

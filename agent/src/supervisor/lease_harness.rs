@@ -1,9 +1,9 @@
 //! Test harness for leases: a leader, a host with its own clock, the host's shims, and the messages in flight between leader and host.
 //!
 //! The agent renews the host's lease periodically, and the leader answers each renewal with a *grant*. From each grant the supervisor
-//! ([`Core`]) derives a deadline for every runner, at which the runner's *shim* (the process that owns its terminal) kills it. Without
-//! contact with the leader, a `stop` runner is stopped after a time called its *hold*, and a `keep` runner keeps running. After the
-//! hold the leader may *fence* the runner: declare it dead and start it elsewhere.
+//! ([`Core`]) derives a deadline for every runner, at which the runner's *shim* (the process that owns its terminal) kills it. A runner's
+//! *terms* say what happens without contact with the leader: a `keep` runner keeps running, and any other is stopped after a time called
+//! its *hold*. After the hold the leader may *fence* the runner: declare it dead and start it elsewhere.
 //!
 //! Grants are *unbounded* (they set no deadlines) for a cluster's only host, and *widened* (they extend every hold) during maintenance.
 //! Either is followed by a numbered *bounding phase*, which lasts until the host confirms normal deadlines.
@@ -21,8 +21,10 @@ use super::{
 };
 use crate::epoch::{Epoch, RunnerKey};
 
+/// One millisecond, in nanoseconds.
 pub(super) const MS: u64 = 1_000_000;
 pub(super) const LEASE_MS: u64 = 15_000;
+/// How much a widened grant adds to every hold.
 pub(super) const WIDEN_MS: u64 = 60_000;
 
 /// The leader's side, on its own clock in ms.
@@ -35,18 +37,18 @@ pub(super) struct Leader {
     pub(super) widened: bool,
     /// The number of the bounding phase, while the host may still have extended deadlines.
     pub(super) bounding: Option<u64>,
-    /// Runners whose `running` report is committed.
+    /// Runners whose `running` report is committed, each with the revision number of that report.
     pub(super) running: BTreeMap<RunnerKey, u64>,
 }
 
 impl Leader {
     pub(super) fn on_renewal(&mut self, renewal: &v1::Renewal) -> v1::Grant {
         self.received_ms = Some(self.now_ms);
-        let narrow = !self.unbounded && !self.widened;
-        if narrow && self.bounding == Some(renewal.bounded_phase) {
+        let is_normal = !self.unbounded && !self.widened;
+        if is_normal && self.bounding == Some(renewal.bounded_phase) {
             self.bounding = None;
         }
-        let phase = self.bounding.filter(|_| narrow);
+        let phase = self.bounding.filter(|_| is_normal);
         v1::Grant {
             renewal: Some(renewal.clone()),
             unbounded: self.unbounded,
@@ -69,6 +71,7 @@ impl Leader {
         }
         let hold_ms = if acknowledged { terms.hold_ms } else { LEASE_MS };
         let widen_ms = if self.widened { WIDEN_MS } else { 0 };
+        // The leader waits 1 % longer, because the host's clock may be slower.
         self.now_ms > received_ms + (hold_ms + widen_ms) * 101 / 100
     }
 }
@@ -93,8 +96,11 @@ pub(super) struct Harness {
     /// Deadlines on their way to the shims, each with whether it may lower the shim's current one.
     pub(super) pending_deadlines: BTreeMap<RunnerKey, (Deadline, bool)>,
     pub(super) shims: BTreeMap<RunnerKey, Shim>,
+    /// Every runner that was launched, with its terms.
     pub(super) placed: BTreeMap<RunnerKey, DisconnectPolicy>,
+    /// The index of the newest entry in the Raft log. Each launch adds one.
     pub(super) index: u64,
+    /// How many shims have reached their deadline and were killed.
     pub(super) died: usize,
     /// The number of bounding phases so far. Phase 1 is the one that follows unbounded grants.
     pub(super) phases: u64,
@@ -122,6 +128,7 @@ impl Harness {
         harness
     }
 
+    /// Tells the supervisor that its connection to the cluster is up.
     pub(super) fn connect(&mut self) {
         let welcome = v1::Welcome {
             protocol: 1,
@@ -134,6 +141,7 @@ impl Harness {
         self.input(|core, out| on_link(core, LinkEvent::Up(Box::new(welcome)), now_ns, out));
     }
 
+    /// Lets `feed` pass an event to the supervisor, and executes the resulting effects.
     pub(super) fn input(&mut self, feed: impl FnOnce(&mut Core, &mut Effects)) {
         let mut out = Effects::new();
         feed(&mut self.core, &mut out);
@@ -146,9 +154,10 @@ impl Harness {
                 Effect::Send(message) => self.to_leader.push(*message),
                 Effect::Spawn { key, start, deadline } => self.starts.push((key, *start, deadline)),
                 Effect::SetDeadline { key, deadline, lower } => {
-                    let lower = lower || self.pending_deadlines.get(&key).is_some_and(|target| target.1);
+                    let lower = lower || self.pending_deadlines.get(&key).is_some_and(|queued| queued.1);
                     self.pending_deadlines.insert(key, (deadline, lower));
                 }
+                // The real agent writes its intent to start a runner to disk first. Here that succeeds at once.
                 Effect::RecordIntents { keys, .. } => {
                     for key in keys {
                         let mut out = Effects::new();
@@ -161,6 +170,7 @@ impl Harness {
         }
     }
 
+    /// Places a new runner on the host, and delivers the start request.
     pub(super) fn launch(&mut self, keep: bool, hold_ms: u64) {
         self.index += 1;
         let key = key(self.index, Epoch::new(1, self.index));
@@ -178,6 +188,7 @@ impl Harness {
         self.deliver(FromNode::Desired(desired));
     }
 
+    /// Delivers a message from the leader to the supervisor.
     pub(super) fn deliver(&mut self, message: FromNode) {
         let now_ns = self.host_now_ns;
         self.input(|core, out| on_message(core, message, now_ns, out));
@@ -192,6 +203,7 @@ impl Harness {
         self.died += before - self.shims.len();
     }
 
+    /// Starts the `n`th requested shim (modulo their number), unless its deadline has passed.
     pub(super) fn start(&mut self, n: usize) {
         if self.starts.is_empty() {
             return;
@@ -209,11 +221,12 @@ impl Harness {
     pub(super) fn report_shim(&mut self, key: &RunnerKey) {
         let Some(shim) = self.shims.get(key).copied() else { return };
         let report = v1::Observation { rev: 2, pid: 7, ..blank_report(key, v1::RunnerState::Running) };
-        let held = ShimLease { deadline: shim.deadline, terms: shim.terms };
+        let lease = ShimLease { deadline: shim.deadline, terms: shim.terms };
         self.input(|core, out| on_runner(core, key, RunnerEvent::Observed(report), out));
-        self.input(|core, out| on_runner(core, key, RunnerEvent::LeaseReported(Some(held)), out));
+        self.input(|core, out| on_runner(core, key, RunnerEvent::LeaseReported(Some(lease)), out));
     }
 
+    /// Delivers the `n`th pending deadline (modulo their number) to its shim.
     pub(super) fn deliver_deadline(&mut self, n: usize) {
         let keys: Vec<RunnerKey> = self.pending_deadlines.keys().cloned().collect();
         let Some(key) = (!keys.is_empty()).then(|| keys[n % keys.len()].clone()) else { return };
@@ -224,6 +237,7 @@ impl Harness {
         self.report_shim(&key);
     }
 
+    /// Queues the supervisor's unsent reports about its runners for the leader.
     pub(super) fn report(&mut self) {
         while let Some(observed) = self.core.take_observed() {
             self.to_leader.push(ToNode::Observed(observed));
@@ -256,6 +270,7 @@ impl Harness {
         }
     }
 
+    /// Simulates a crash and restart of the agent. The shims survive it.
     pub(super) fn crash(&mut self) {
         self.pending_deadlines.clear();
         self.starts.clear();

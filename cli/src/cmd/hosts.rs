@@ -129,7 +129,8 @@ pub(crate) async fn run(app: &App, args: HostsArgs) -> Result<ExitCode> {
         Some(HostsCommand::DeclareDead { host, yes }) => declare_dead(app, &host, yes).await?,
         Some(HostsCommand::Remove { host, force }) => remove(app, &host, force).await?,
     };
-    view::host::print(app.output(), &changed.into_iter().collect::<Vec<_>>(), false)?;
+    let verbose = false;
+    view::host::print(app.output(), &changed.into_iter().collect::<Vec<_>>(), verbose)?;
     OK
 }
 
@@ -211,7 +212,9 @@ async fn drain(app: &App, args: &HostArg) -> Result<Option<Host>> {
 }
 
 async fn declare_dead(app: &App, args: &HostArg, yes: bool) -> Result<Option<Host>> {
-    let seen = observed_position(read::hosts(app, false, false).await?.info);
+    let (include_removed, stale) = (false, false);
+    // The request carries the current log position, so that it cannot affect runners that start while the user confirms.
+    let seen = observed_position(read::hosts(app, include_removed, stale).await?.info);
     confirm_or_abort(app, yes, &format!("Are you sure that nothing runs on {} any more? [y/N] ", args.host))?;
     let operation = format!("declare host {} dead", args.host);
     let answer = app

@@ -36,6 +36,7 @@ pub(crate) async fn run(app: &App, args: RestartArgs) -> Result<ExitCode> {
             client::runners(channel).restart_runner(request).await
         })
         .await?;
-    view::runner::print(app.output(), &answer.runner.into_iter().collect::<Vec<_>>(), false)?;
+    let verbose = false;
+    view::runner::print(app.output(), &answer.runner.into_iter().collect::<Vec<_>>(), verbose)?;
     OK
 }

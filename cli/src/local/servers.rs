@@ -1,5 +1,7 @@
 //! Creates, starts and stops the local cluster's own Postgres and RabbitMQ, for `up --with-postgres --with-rabbitmq`. They run
 //! from the installed packages, on loopback, with their own directories and passwords. The system's own services are not touched.
+//!
+//! The local cluster is the one that `stratavore up` runs on this machine. A `Layout` gives the paths in its state directory.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -47,7 +49,8 @@ const STOP_GRACE: Duration = Duration::from_secs(30);
 /// root's state directory.
 const POSTGRES_PARENT_FOR_ROOT: &str = "/var/lib/stratavore-local";
 
-/// The content of `servers.json`. It is separate from `processes.json`, because only the supervisor process may write that file.
+/// The content of `servers.json`. The cluster's other processes are listed in `processes.json`, which only the process that
+/// supervises them may write.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Servers {
     pub(crate) postgres: Option<Server>,
@@ -72,7 +75,7 @@ impl Servers {
     /// # Errors
     /// Fails when it cannot be read.
     pub(crate) fn load(layout: &Layout) -> Result<Self> {
-        let path = path(layout);
+        let path = servers_file(layout);
         let text = match std::fs::read_to_string(&path) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
@@ -85,7 +88,7 @@ impl Servers {
         let text = serde_json::to_string_pretty(self)
             .map_err(|error| failed("cannot write servers.json", &error))?;
         // Only this user may read the file, because it contains the passwords.
-        replace_private(&path(layout), text.as_bytes())
+        replace_private(&servers_file(layout), text.as_bytes())
             .map_err(|error| failed("cannot write servers.json", &error))
     }
 
@@ -113,7 +116,7 @@ impl Servers {
     }
 }
 
-fn path(layout: &Layout) -> PathBuf {
+fn servers_file(layout: &Layout) -> PathBuf {
     layout.root().join("servers.json")
 }
 
@@ -121,7 +124,8 @@ fn failed(what: &str, error: &dyn std::error::Error) -> Failure {
     Failure::new(Exit::Generic, what).cause(error.to_string())
 }
 
-/// Starts the servers that this or an earlier `up` requested, and waits until they accept connections.
+/// Starts the servers that this or an earlier `up` requested, and waits until they accept connections. `record` is the content of
+/// `processes.json`.
 ///
 /// # Errors
 /// Fails when a package is missing, when the cluster already runs without a requested server, or when a server does not start.
@@ -198,7 +202,7 @@ fn print_connection_info(layout: &Layout, servers: &Servers) -> Result<()> {
     if let Some(Server { port, .. }) = &servers.rabbitmq {
         view::print_message(&format!(
             "RabbitMQ: amqp://{USER}@127.0.0.1:{port}, password in {}",
-            path(layout).display()
+            servers_file(layout).display()
         ));
     }
     Ok(())
@@ -234,6 +238,7 @@ pub(crate) fn purge(layout: &Layout) {
 }
 
 impl Server {
+    /// The server's process, if it is running.
     fn alive(&self) -> Option<Process> {
         self.process.filter(|process| process.is_alive())
     }
@@ -253,6 +258,7 @@ async fn wait_until_listening(layout: &Layout, name: &str, server: &Server) -> R
     Ok(())
 }
 
+/// Returns the first free port among the 200 that begin at `after`.
 fn free_port(after: u16) -> Result<u16> {
     let free = |port: &u16| ports::is_free(Ipv4Addr::LOCALHOST.into(), ports::Kind::Tcp, *port);
     (after..after.saturating_add(200)).find(free).ok_or_else(|| {
@@ -269,6 +275,7 @@ impl From<Missing> for Failure {
     }
 }
 
+/// Creates the directory and the database, without starting the server.
 async fn make_postgres(layout: &Layout) -> Result<Server> {
     let postgres = Postgres::find()?;
     let directory = if postgres.changes_user() {
@@ -285,20 +292,20 @@ async fn make_postgres(layout: &Layout) -> Result<Server> {
     };
     make().map_err(|error| failed("cannot make the directory of Postgres", &error))?;
     let password = Uuid::new_v4().simple().to_string();
-    let (data, secret) = (directory.join("data"), directory.join("secret"));
+    let (data, pwfile) = (directory.join("data"), directory.join("secret"));
     let write_password_file = || -> io::Result<()> {
-        std::fs::write(&secret, &password)?;
-        postgres.chown_to_server_user(&secret)
+        std::fs::write(&pwfile, &password)?;
+        postgres.chown_to_server_user(&pwfile)
     };
     write_password_file().map_err(|error| failed("cannot write the password for initdb", &error))?;
     let mut initdb = postgres.command("initdb", &directory);
-    initdb.args(["--auth=scram-sha-256", "--username", USER, "--encoding=UTF8", "--pwfile"]).arg(&secret);
+    initdb.args(["--auth=scram-sha-256", "--username", USER, "--encoding=UTF8", "--pwfile"]).arg(&pwfile);
     initdb.arg("--pgdata").arg(&data);
     run_with_input(initdb, "", "initdb").await?;
-    std::fs::remove_file(&secret).map_err(|error| failed("cannot remove the password for initdb", &error))?;
-    let mut single = postgres.command("postgres", &directory);
-    single.arg("--single").arg("-D").arg(&data).arg("postgres");
-    run_with_input(single, &format!("CREATE DATABASE {DATABASE};\n"), "postgres").await?;
+    std::fs::remove_file(&pwfile).map_err(|error| failed("cannot remove the password for initdb", &error))?;
+    let mut single_user = postgres.command("postgres", &directory);
+    single_user.arg("--single").arg("-D").arg(&data).arg("postgres");
+    run_with_input(single_user, &format!("CREATE DATABASE {DATABASE};\n"), "postgres").await?;
     Ok(Server { directory, port: free_port(FIRST_PORT)?, password, process: None, epmd: None })
 }
 
@@ -337,6 +344,7 @@ fn make_rabbitmq(layout: &Layout) -> Result<Server> {
 }
 
 fn run_rabbitmq(layout: &Layout, server: &mut Server, earlier_starts: u16) -> Result<()> {
+    // Each kind of port is searched in a range of its own, and each retry searches from 10 ports further on.
     let node = ErlangNode {
         name: "stratavore-local".to_owned(),
         distribution_port: free_port(FIRST_PORT + 400 + 10 * earlier_starts)?,
@@ -353,8 +361,8 @@ fn spawn_detached(layout: &Layout, name: &str, command: Command) -> Result<Proce
     let mut command = tokio::process::Command::from(command);
     let what = format!("cannot start {name}");
     let log = open_log(&layout.log(name)).map_err(|error| failed(&what, &error))?;
-    let log_too = log.try_clone().map_err(|error| failed(&what, &error))?;
-    let child = command.stdin(Stdio::null()).stdout(log).stderr(log_too).process_group(0).spawn();
+    let stderr_log = log.try_clone().map_err(|error| failed(&what, &error))?;
+    let child = command.stdin(Stdio::null()).stdout(log).stderr(stderr_log).process_group(0).spawn();
     let child = child.map_err(|error| failed(&what, &error))?;
     let process = child.id().and_then(Process::find);
     process.ok_or_else(|| Failure::new(Exit::Generic, what).cause(log_tail(&layout.log(name))))
@@ -388,7 +396,7 @@ mod tests {
         let servers = Servers { postgres: Some(server(1)), rabbitmq: None };
         servers.save(&layout).unwrap();
         assert_eq!(Servers::load(&layout).unwrap(), servers);
-        let mode = std::fs::metadata(path(&layout)).unwrap().permissions().mode();
+        let mode = std::fs::metadata(servers_file(&layout)).unwrap().permissions().mode();
         assert_eq!(mode & 0o077, 0);
     }
 }

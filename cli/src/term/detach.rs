@@ -31,6 +31,7 @@ pub(crate) struct DetachParser {
     held: Vec<u8>,
     /// The last six bytes, kept because a paste marker may be split between two reads.
     recent: [u8; 6],
+    /// Whether the input is inside a bracketed paste, where detach keys have no effect.
     pasting: bool,
     /// The digits from 1 to this number select an answer when they follow the prefix.
     digits: u8,
@@ -81,6 +82,7 @@ impl DetachParser {
             if self.pasting {
                 forward.extend_from_slice(bytes);
             } else if self.handle_key(bytes, key, &mut forward) {
+                // No timeout has occurred; the call only resets the parser and takes the held bytes.
                 let held = self.on_timeout();
                 // If text follows the detach keys within the same read, no human typed that: it is a paste without markers. A single
                 // extra byte is tolerated as a slip of the finger.
@@ -141,6 +143,7 @@ impl DetachParser {
         let digit = key.and_then(|key| key.checked_sub(b'1')).filter(|at| *at < self.digits);
         if self.matched == 1 && digit.is_some() {
             self.digit = digit;
+            // This discards the prefix.
             self.offer_digits(self.digits);
             return false;
         }
@@ -178,10 +181,11 @@ fn next_key(typed: &[u8]) -> (&[u8], Key) {
     (&typed[..1], Key::Pressed(Some(typed[0])))
 }
 
-/// The length of the complete CSI sequence at the start of `typed`.
+/// The length of the CSI sequence (`ESC [ …`) at the start of `typed`, if it is complete and ends in `u` or `~`.
 fn sequence_length(typed: &[u8]) -> Option<usize> {
     let body = typed.strip_prefix(b"\x1b[")?;
     let end = body.iter().take(SEQUENCE_BYTES_MAX).position(|b| !matches!(b, b'0'..=b'9' | b';' | b':'))?;
+    // The 3 counts `ESC [` and the final byte.
     matches!(body[end], b'u' | b'~').then_some(end + 3)
 }
 
@@ -200,9 +204,10 @@ fn protocol_key(body: &[u8]) -> Option<Key> {
     if event == 3 {
         return Some(Key::Released);
     }
-    let held = modifiers.saturating_sub(1) & !MODIFIER_LOCKS;
+    // The protocols send the modifier bits plus 1.
+    let modifier_bits = modifiers.saturating_sub(1) & !MODIFIER_LOCKS;
     let code = u8::try_from(code).ok().filter(u8::is_ascii);
-    Some(Key::Pressed(match (held, code) {
+    Some(Key::Pressed(match (modifier_bits, code) {
         (0, code) => code,
         (MODIFIER_CONTROL, Some(code)) => Some(code & 0x1f),
         _ => None,

@@ -65,11 +65,13 @@ struct ClusterJson {
     /// A hash of the answering node's replicated state.
     digest: String,
     uptime_ms: u64,
+    /// The caller's identity.
     whoami: String,
     /// Without quorum, the time until the first runner with `--on-disconnect stop` stops by itself (rule P13). It is null with
     /// quorum, or if there is no such runner.
     self_stop_ms: Option<i64>,
     maintenance_until: Option<String>,
+    /// The version of the replicated commands that the cluster uses. `cluster finalize` raises it.
     version_in_force: u32,
     alarms: Vec<String>,
 }
@@ -162,7 +164,8 @@ pub(crate) fn print_status(
     if status.hosts.is_empty() {
         text.push_str("no hosts yet; next: stratavore token create --role host\n");
     } else {
-        text.push_str(&host::table(&status.hosts, false).render(stdout_columns()));
+        let verbose = false;
+        text.push_str(&host::table(&status.hosts, verbose).render(stdout_columns()));
     }
     text.extend(metrics.map(|metrics| format!("\n{}", metrics.text())));
     super::print(&crate::program::adapt_suggestions(&text))
@@ -231,8 +234,8 @@ pub(crate) fn print_node_list(output: Output, nodes: &[v1::Node]) -> Result<()> 
 fn availability(status: &GetStatusResponse) -> String {
     let voters = status.nodes.iter().filter(|node| node.voter).count();
     let reachable_voters = status.nodes.iter().filter(|node| node.voter && node.reachable).count();
-    let spare = reachable_voters.saturating_sub(voters / 2 + 1);
-    let mut lines = vec![match (status.quorum, spare) {
+    let spare_voters = reachable_voters.saturating_sub(voters / 2 + 1);
+    let mut lines = vec![match (status.quorum, spare_voters) {
         (false, _) => paint(BAD, "no quorum: changes wait until more nodes are back"),
         (true, 0) if voters > 1 => paint(CAUTION, "the loss of one more node stops all changes"),
         (true, 0) => "one node: its loss stops all changes until it is back".to_owned(),
@@ -309,6 +312,7 @@ fn headline(status: &GetStatusResponse) -> String {
     if fits { line + "\n" } else { format!("{cluster}\n{rest}\n") }
 }
 
+/// Formats a number with its noun, as in "1 node" or "3 nodes".
 fn counted(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
@@ -454,7 +458,7 @@ mod tests {
         assert!(describe(vec![node(1, true, true)], true).contains("its loss stops all changes"));
         let two = describe(vec![node(1, true, true), node(2, false, true)], true);
         assert!(two.contains("node 2; a second node adds no availability"), "{two}");
-        let three = |third| vec![node(1, true, true), node(2, true, true), node(3, true, third)];
+        let three = |third_up| vec![node(1, true, true), node(2, true, true), node(3, true, third_up)];
         assert!(describe(three(true), true).contains("the loss of 1 more node stops nothing"));
         assert!(describe(three(false), true).contains("the loss of one more node stops all changes"));
         assert!(describe(three(false), false).contains("no quorum"));

@@ -22,24 +22,27 @@ pub(crate) struct HostJson {
     state: &'static str,
     cordoned: bool,
     labels: BTreeMap<String, String>,
+    /// How much room the host has. A runner takes one slot by default.
     slots: u32,
     slots_used: u32,
     boot_id: Option<String>,
     lease_ms_left: Option<i64>,
     gateway: Option<String>,
     runners: u32,
+    /// The abilities that the host's agent has found, such as `cgroup2`.
     features: Vec<String>,
     /// "bounded" for a lease that expires, "unbounded" for a cluster's only host, and "bounding" while it changes from unbounded
     /// to bounded (rule P13 in docs/protocol.md).
     lease: Option<String>,
     draining: bool,
-    /// Whether the host joined after the backup from which the cluster was restored, so that the cluster does not admit it (rule
+    /// Whether the cluster was restored from a backup that is older than the host's join. The cluster does not admit such a host (rule
     /// P30).
     forgotten: bool,
     /// The memory available to the cgroup that the host's agent runs in.
     memory_bytes: u64,
     memory_pressure: bool,
     resources: BTreeMap<String, ResourceUseJson>,
+    /// Tags that keep away every runner whose launch does not tolerate them.
     taints: Vec<String>,
 }
 
@@ -122,6 +125,7 @@ pub(crate) fn table(hosts: &[v1::Host], verbose: bool) -> Table {
     headers.extend(has_resources.then_some("RESOURCES"));
     headers.extend(has_taints.then_some("TAINTS"));
     headers.push("LABELS");
+    // A complete table never truncates a cell or drops a column.
     let mut table = Table::new(&headers).complete(verbose);
     for host in hosts {
         let lease = match (host.state(), host.lease_ms_left) {

@@ -43,9 +43,11 @@ impl CommandHandler for MoveSession {
         let state = tx.state();
         let mut session = known_session(state, self.session)?.clone();
         let host = resolve_host(state, &self.host)?;
+        // A lost session may still run on its silent host. The check then fails with an error that says so.
         if session.shown_state(state) == "lost" {
             session.check_no_owner(state)?;
         }
+        // The owner is the runner that runs the session. It must be meant to keep running, or to start again.
         let owner = session.owner(state).filter(|owner| owner.want == Want::Run || owner.restart_wanted);
         let Some(mut runner) = owner.cloned() else {
             let next = format!("stratavore resume {} --host {}", session.name, host.name);
@@ -60,6 +62,7 @@ impl CommandHandler for MoveSession {
         }
         owner::check_fits(state, &session, &runner.spec, host)?;
         session.requested_host = Some(host.id);
+        // A pinned runner may run on one host only, so the pin moves too.
         if runner.pinned.is_some() {
             runner.pinned = session.requested_host;
             Arc::make_mut(&mut runner.spec).host = host.name.to_string();
@@ -69,7 +72,8 @@ impl CommandHandler for MoveSession {
         tx.session_event(EventKind::SessionMoved, &session);
         tx.put(session.into());
         if runner.state.is_placed() {
-            ask_to_stop(tx, runner, false, AfterStop::Move);
+            let force = false;
+            ask_to_stop(tx, runner, force, AfterStop::Move);
         }
         Ok(Success::done(Reply::Done))
     }

@@ -1,6 +1,6 @@
 //! The replicated command `NoteHistory` records how far the leader has exported the event log to Postgres or RabbitMQ (rules P26, P28 in
-//! docs/protocol.md). The events that are not exported yet are the backlog; this command emits an alert when that reaches half of its
-//! limit.
+//! docs/protocol.md). The events that are not exported yet are the backlog; this command emits an alert when the backlog reaches half
+//! of its limit.
 
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
@@ -30,26 +30,28 @@ impl CommandHandler for NoteHistory {
     const NEEDS_TERM: bool = true;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
+        // Events with the same key are delivered in order. `held` lists the keys whose events RabbitMQ does not accept.
         if self.relay.as_ref().is_some_and(|relay| relay.held.len() > HELD_MAX) {
             let message = format!("a cursor names at most {HELD_MAX} keys that wait");
             return Err(Rejected::new(Code::TooMany, message, ""));
         }
         let before = tx.state().history();
-        let alarmed = before.is_some_and(|history| history.alarmed);
+        let was_alarmed = before.is_some_and(|history| history.alarmed);
+        // A person has discarded the events up to this one, so they count as exported.
         let dropped = before.and_then(|history| history.dropped);
         let record = HistoryRecord {
             upto: dropped.map_or(self.upto, |dropped| dropped.max(self.upto)),
             at: self.at,
             bytes_max: self.bytes_max,
-            alarmed,
+            alarmed: was_alarmed,
             dropped,
             relay: self.relay.clone(),
         };
         tx.put(record.clone().into());
         let backlog = tx.state().backlog();
-        if backlog.is_alarming() != alarmed {
-            tx.put(HistoryRecord { alarmed: !alarmed, ..record }.into());
-            if !alarmed {
+        if backlog.is_alarming() != was_alarmed {
+            tx.put(HistoryRecord { alarmed: !was_alarmed, ..record }.into());
+            if !was_alarmed {
                 let reason = format!(
                     "history_backlog: {} % of the event log is filled with events that are not yet where they are wanted; launches are refused from 75 % on",
                     backlog.percent()
@@ -75,11 +77,12 @@ mod tests {
         lab.system(Command::NoteHistory(note)).unwrap();
     }
 
+    /// The id of the newest event.
     fn newest(lab: &Lab) -> EventId {
         lab.state.segments().next_back().unwrap().last
     }
 
-    /// Sets quotas until `reached` returns true.
+    /// Produces events, by setting a quota, until `reached` returns true. The lab's checks after each step are off meanwhile, for speed.
     fn fill(lab: &mut Lab, reached: impl Fn(&Lab) -> bool) {
         lab.checked = false;
         while !reached(lab) {

@@ -1,6 +1,5 @@
-//! The replicated command `OpenQuestion`, with which a host reports a question of an agent program: a request for a permission, a choice or
-//! the approval of a plan. If a policy (a user's standing rule) matches, the question is answered at once. An epoch is one start of a
-//! runner.
+//! The replicated command `OpenQuestion`, with which a host reports a question of an AI agent program. The program may ask for a
+//! permission, a choice or the approval of a plan. If a policy (a user's standing rule) matches, the question is answered at once.
 
 use uuid::Uuid;
 
@@ -21,7 +20,9 @@ use crate::tx::Tx;
 pub struct OpenQuestion {
     pub host: HostId,
     pub session: Uuid,
+    /// Identifies the start of the session's runner that asks.
     pub epoch: Epoch,
+    /// The question's id.
     pub id: String,
     pub asked: QuestionContent,
     /// The command, path or URL that policies are matched against. With [`QUESTION_BYTES_MAX`] bytes or more it counts as truncated.
@@ -48,7 +49,9 @@ impl CommandHandler for OpenQuestion {
         let session = known_session(state, self.session)?;
         let runner = session
             .owner(state)
-            .filter(|it| it.is_live() && (it.epoch, it.host) == (Some(self.epoch), Some(self.host)))
+            .filter(|owner| {
+                owner.is_live() && (owner.epoch, owner.host) == (Some(self.epoch), Some(self.host))
+            })
             .ok_or_else(|| Rejected::new(Code::Fenced, format!("epoch {} is over", self.epoch), ""))?;
         if state.questions_of(runner.id).count() >= PENDING_OF_SESSION_MAX
             || state.pending_question_count() >= PENDING_MAX
@@ -70,13 +73,15 @@ impl CommandHandler for OpenQuestion {
             closed: None,
         };
         let is_complete = self.subject.len() < QUESTION_BYTES_MAX;
-        let rule = matching_policy(state, &question, &self.subject, is_complete).cloned();
+        let policy = matching_policy(state, &question, &self.subject, is_complete).cloned();
         tx.question_event(EventKind::QuestionOpened, &question, &question.asked.kind);
-        if let Some(rule) = rule {
+        if let Some(rule) = policy {
+            // `through` says how an answer has arrived.
             let (choice, through) = (if rule.allows { ALLOW } else { DENY }, format!("{POLICY}:{}", rule.id));
             tx.question_event(EventKind::QuestionAnswered, &question, &format!("through {through}"));
             let answer =
                 AnswerQuestion { id: self.id.clone(), choice: choice.into(), text: String::new(), through };
+            // The audit log attributes the answer to the policy's author.
             tx.audit_for(&rule.created_by, &Command::AnswerQuestion(answer));
             question.answer = Some(Answer {
                 choice: choice.into(),

@@ -1,4 +1,4 @@
-//! The replicated command `SetPrices`, behind `stratavore prices set`. The price list gives the cost of each model's tokens.
+//! The replicated command `SetPrices`, behind `stratavore prices set`. The price list gives the cost of each AI model's tokens.
 
 use crate::audit::Arguments;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash};
@@ -10,7 +10,9 @@ use crate::tx::Tx;
 /// Replaces the price list. The proposing node has already parsed and checked the text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SetPrices {
+    /// The date that the list states for its prices.
     pub date: String,
+    /// The whole list, as the user has sent it.
     pub text: String,
 }
 

@@ -1,6 +1,6 @@
 //! The replicated command `SetQuota`, behind `stratavore quotas set` for a project's `max-runners`. A project may have only so many runners
-//! at once; a runner that counts towards that limit is `admitted` and holds a quota place. `god` is an operator's reason for exempting a
-//! runner from quotas and budgets, and is empty for other runners.
+//! at once; a runner that counts towards that limit is `admitted` and holds a quota place. An operator can exempt a runner from quotas
+//! and budgets; the field `god` of its spec then holds the reason, and is empty otherwise.
 
 use std::cmp::Reverse;
 
@@ -18,7 +18,7 @@ use crate::row::Row;
 use crate::runner::{QUOTA_REACHED, RunnerRecord, RunnerState};
 use crate::tx::Tx;
 
-/// Sets how many runners of a project may be live at a time. Lowering it ends none; runners that have not started wait.
+/// Sets how many runners of a project may be live at a time. Lowering the number ends no runner; runners that have not started wait.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct SetQuota {
     pub project: ProjectName,
@@ -49,6 +49,7 @@ impl CommandHandler for SetQuota {
         let reason = format!("max_runners {} -> {}", project.max_runners, self.max_runners);
         tx.put(Row::from(ProjectRecord { max_runners: self.max_runners, ..project }));
         tx.project_event(EventKind::QuotaSet, &self.project, &reason);
+        // Older nodes do not withdraw places, so this waits until the whole cluster is at version 6 or later.
         if tx.state().is_at(VERSION_6) {
             self.withdraw_surplus_places(tx);
         }
@@ -61,12 +62,13 @@ impl SetQuota {
     /// If more runners are admitted than the new quota allows, takes the quota places of pending ones back, newest first.
     fn withdraw_surplus_places(&self, tx: &mut Tx<'_>) {
         let surplus = tx.state().admitted(&self.project).saturating_sub(self.max_runners) as usize;
-        let unused = |runner: &&RunnerRecord| {
+        let may_withdraw = |runner: &&RunnerRecord| {
             runner.admitted && runner.state == RunnerState::Pending && runner.spec.god.is_empty()
         };
-        let mut unused: Vec<_> = tx.state().runners_of(&self.project).filter(unused).cloned().collect();
-        unused.sort_by_key(|runner| Reverse((runner.queued, runner.id)));
-        for runner in unused.into_iter().take(surplus) {
+        let mut pending: Vec<_> =
+            tx.state().runners_of(&self.project).filter(may_withdraw).cloned().collect();
+        pending.sort_by_key(|runner| Reverse((runner.queued, runner.id)));
+        for runner in pending.into_iter().take(surplus) {
             tx.runner_event(EventKind::RunnerQueued, &runner, QUOTA_REACHED);
             tx.put_runner(RunnerRecord { admitted: false, reason: QUOTA_REACHED.into(), ..runner });
         }
@@ -82,7 +84,7 @@ mod tests {
 
     #[test]
     fn p22_raising_admits_who_waited_longest_and_lowering_takes_back_since_version_6() {
-        for (version, kept) in [(5, 2), (VERSION_6, 1)] {
+        for (version, still_admitted) in [(5, 2), (VERSION_6, 1)] {
             let mut lab = crate::lab::founded_at(version);
             lab.create_project("web", 1).unwrap();
             let runners = lab.launch("web", 3);
@@ -91,7 +93,7 @@ mod tests {
             assert!(lab.state.runner(runners[1]).unwrap().admitted);
             assert!(!lab.state.runner(runners[2]).unwrap().admitted);
             lab.set_quota("web", 1).unwrap();
-            assert_eq!(lab.state.admitted(&lab.project("web").name), kept);
+            assert_eq!(lab.state.admitted(&lab.project("web").name), still_admitted);
         }
     }
 

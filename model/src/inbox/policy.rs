@@ -17,14 +17,17 @@ use crate::tx::Tx;
 /// The most policies in a cluster. It is limited because every request is compared with all of them.
 pub const POLICIES_MAX: usize = 1000;
 
+/// One policy, as a row of the replicated state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct PolicyRecord {
     pub id: String,
     /// The project that it applies to. `None` means every project in which its author may answer questions.
     pub project: Option<ProjectName>,
+    /// The tool's name, such as `Bash`. Case is ignored.
     pub tool: String,
     /// The pattern for the subject. An empty one matches every use of the tool.
     pub pattern: String,
+    /// Whether it allows the request; otherwise it denies it.
     pub allows: bool,
     pub created_by: Actor,
     pub created_at: Millis,
@@ -64,8 +67,8 @@ pub(crate) fn matching_policy<'a>(
 
 pub(crate) fn remove_policies_of(tx: &mut Tx<'_>, person: &Actor) {
     let theirs = tx.state().policies().filter(|rule| rule.created_by == *person);
-    let theirs: Vec<_> = theirs.map(|rule| RowKey::Policy(rule.id.clone())).collect();
-    theirs.into_iter().for_each(|rule| tx.remove(rule));
+    let keys: Vec<_> = theirs.map(|rule| RowKey::Policy(rule.id.clone())).collect();
+    keys.into_iter().for_each(|key| tx.remove(key));
 }
 
 /// Characters with which a shell begins another command, redirects or expands.
@@ -77,10 +80,12 @@ fn is_operator(c: char) -> bool {
 /// directory.
 fn allows(pattern: &str, subject: &str) -> bool {
     let operators = |text: &str| text.chars().filter(|c| is_operator(*c)).count();
+    // Counts `..` components. Quotes and backslashes are removed first, because a shell would remove them too.
     let parent_steps = |text: &str| {
         let plain = text.replace(['\'', '"', '\\'], "");
         plain.split(['/', ' ', '=']).filter(|part| *part == "..").count()
     };
+    // If the subject has no more of either than the pattern, no `*` can have matched one.
     operators(pattern) == operators(subject)
         && parent_steps(pattern) >= parent_steps(subject)
         && matches(pattern, subject)

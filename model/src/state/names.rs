@@ -1,5 +1,5 @@
 //! Indexes runners by name, and by the ids of the requests that launched or stopped them. Each index is one set of tuples, because a map
-//! with a set for each name would take a fifth of a waiting runner's memory.
+//! with a set for each name would add much overhead: a fifth of the memory that a waiting runner takes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,36 +14,38 @@ use crate::runner::RunnerRecord;
 pub(super) struct Names {
     /// The `bool` says whether the runner has ended, so that the live runner of a name sorts first.
     by_name: BTreeSet<(RunnerName, bool, RunnerId)>,
-    /// The `u32` is the runner's index within its launch.
+    /// The `u32` is the runner's index within its launch, since one launch may create several runners.
     by_request: BTreeSet<(Uuid, u32, RunnerId)>,
 }
 
 impl Names {
-    /// Updates the indexes when a runner's row changes from `before` to `now`.
-    pub(super) fn update(&mut self, before: Option<&RunnerRecord>, now: Option<&RunnerRecord>) {
+    /// Updates the indexes when a runner's row changes from `before` to `after`.
+    pub(super) fn update(&mut self, before: Option<&RunnerRecord>, after: Option<&RunnerRecord>) {
         let name = |runner: &RunnerRecord| [Some((runner.name.clone(), !runner.is_live(), runner.id))];
-        replace(&mut self.by_name, before.map(name), now.map(name));
+        replace(&mut self.by_name, before.map(name), after.map(name));
         let requests = |runner: &RunnerRecord| {
             [runner.request_id, runner.stop_request_id]
                 .map(|request| Some((request?, runner.ordinal, runner.id)))
         };
-        replace(&mut self.by_request, before.map(requests), now.map(requests));
+        replace(&mut self.by_request, before.map(requests), after.map(requests));
     }
 }
 
+/// Replaces one runner's `old` tuples in `set` with its `new` ones. The outer `Option` is `None` if the runner has no row.
 fn replace<T: Ord, const N: usize>(
     set: &mut BTreeSet<T>,
     old: Option<[Option<T>; N]>,
     new: Option<[Option<T>; N]>,
 ) {
     if old != new {
-        for place in old.iter().flatten().flatten() {
-            set.remove(place);
+        for tuple in old.iter().flatten().flatten() {
+            set.remove(tuple);
         }
         set.extend(new.into_iter().flatten().flatten());
     }
 }
 
+/// The id that sorts before all others, for the start of a range.
 fn lowest_id() -> RunnerId {
     RunnerId::from_random([0; RunnerId::LENGTH])
 }
@@ -71,8 +73,8 @@ impl State {
         from.take_while(move |(other, ..)| *other == request).filter_map(|(.., id)| self.runner(*id))
     }
 
-    /// Makes a runner that was read from disk share its spec with the other runners of its launch, as they did when they were created. This
-    /// saves memory.
+    /// Makes a runner that was read from disk share one allocation of its spec (the launch settings) with the other runners of its launch,
+    /// as they did when they were created. This saves memory.
     pub(super) fn share_with_launch(&self, loaded: &mut Arc<RunnerRecord>) {
         let Some(loaded) = Arc::get_mut(loaded) else { return };
         let sibling = loaded.request_id.and_then(|request| self.runners_by_request(request).next());
@@ -92,9 +94,11 @@ mod tests {
     fn a_state_that_is_read_again_has_one_spec_for_each_launch() {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
+        // `v7(0)` makes a UUID v7 with the current time.
         let (launch, request) = (lab.launch_command("web", 2), lab.v7(0));
         let runners = launch.ids.clone();
         lab.apply(crate::lab::admin(), Some(request), crate::Command::Launch(launch));
+        // Like decoding from disk, this gives each runner its own copy of the spec.
         let decoded = |row: Row| match row {
             Row::Runner(runner) => {
                 let (spec, request_id) = (Arc::new((*runner.spec).clone()), Some(Uuid::from_u128(1)));

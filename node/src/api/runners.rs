@@ -1,4 +1,8 @@
 //! `RunnerService`: launches, lists, watches, explains, stops and restarts runners.
+//!
+//! `who` is the caller, whose type parameter names the permission that the call needs. `mutate` proposes a command to the cluster, and
+//! then builds the response from the reply with one of the `*_response` functions. `check_finalized` refuses a feature until the cluster's
+//! upgrade to a version that has it is finalized.
 
 use stratavore_model::command::DeclareRunnerDead;
 use stratavore_model::query::RunnerFilter;
@@ -86,13 +90,14 @@ impl Api {
         }
         // A new session that is copied from stored data needs permission to read that data. A resumed session ignores the origin in the
         // request.
-        let new = request
+        let new_session = request
             .spec
             .as_ref()
             .and_then(|spec| spec.session.as_ref())
             .filter(|session| session.id.is_empty());
-        if let Some(origin) = new.and_then(|session| session.origin.as_ref()) {
-            self.require_scope(who, &origin.scope, true).await?;
+        if let Some(origin) = new_session.and_then(|session| session.origin.as_ref()) {
+            let reads = true;
+            self.require_scope(who, &origin.scope, reads).await?;
         }
         if request.spec.as_ref().is_some_and(|spec| spec.constraints.is_some()) {
             self.check_finalized("a launch with resources, groups, conditions or tolerations").await?;
@@ -110,8 +115,8 @@ impl Api {
         Box::pin(self.read_project_file(who, request)).await
     }
 
-    /// Refuses a launch that explicitly asks for less isolation than its project requires. The state machine would raise it silently,
-    /// which is right only when the caller did not choose.
+    /// Refuses a launch that explicitly asks for less isolation than its project requires. The state machine would silently raise the
+    /// isolation, which is right only when the caller did not choose.
     async fn check_isolation(&self, request: &LaunchRunnersRequest) -> Result<(), ApiError> {
         let requested = request.spec.as_ref().map_or(0, |spec| spec.isolation);
         let required = || {
@@ -198,6 +203,7 @@ impl Api {
         self.mutate(&who, &request_id, Ok(command::restart(request)), restart_response).await
     }
 
+    /// Moves an orphan into a project. An orphan is a runner that a cluster does not know after a restore.
     pub(crate) async fn adopt_runner(
         &self,
         who: Authorized<Maintain>,
@@ -212,6 +218,7 @@ impl Api {
         who: Authorized<Manage>,
         DeclareRunnerDeadRequest { request_id, runner, seen }: DeclareRunnerDeadRequest,
     ) -> Result<DeclareRunnerDeadResponse, ApiError> {
+        // `seen` is the log position of the state that the operator saw. The command fails if the runner was placed after it.
         let seen = seen.map(id::epoch_of);
         let command = Command::DeclareRunnerDead(DeclareRunnerDead { runner, seen });
         self.mutate(&who, &request_id, Ok(command), declare_dead_response).await
@@ -235,6 +242,7 @@ impl Page {
         })
     }
 
+    /// Returns the runners of the page, and the token for the next page.
     fn read(&self, state: &State, who: &Authorized<Read>) -> Result<(Vec<Runner>, String), Rejected> {
         let filter = self.filter.resolve(state)?.restricted_to(state, who.roles(state))?;
         let (mut runners, last) = runner::page(&filter, state, self.after, self.size);

@@ -5,15 +5,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::Problem;
 
-/// Ports of a node when neither `init` nor the configuration names others.
+/// The default port for gRPC. A default applies when neither `stratavored init` nor the configuration names a port.
 pub const GRPC_PORT: u16 = 50051;
-/// See [`GRPC_PORT`].
+/// The default port for QUIC.
 pub const QUIC_PORT: u16 = 50052;
-/// See [`GRPC_PORT`].
+/// The default port for Raft.
 pub const RAFT_PORT: u16 = 50053;
-/// See [`GRPC_PORT`].
+/// The default port for joining the cluster.
 pub const JOIN_PORT: u16 = 50054;
-/// See [`GRPC_PORT`].
+/// The default port for metrics.
 pub const METRICS_PORT: u16 = 9091;
 
 /// An interval above a day is assumed to be a typo.
@@ -35,8 +35,8 @@ pub struct Daemon {
     pub heartbeat_interval_seconds: u64,
     /// How often agents and nodes send each other their full lists of runners.
     pub reconcile_interval_seconds: u64,
-    /// If the hosts' lease renewals would exceed this rate, hosts without runners renew less often. With 0
-    /// they always renew as seldom as the lease allows. Only the leader's value is used.
+    /// Hosts show that they are alive by renewing a lease. If all renewals together would exceed this rate, hosts without runners renew
+    /// less often. With 0 those hosts always renew as seldom as the lease allows. Only the leader's value is used.
     pub idle_renewals_per_second: u32,
 }
 
@@ -79,7 +79,7 @@ impl Daemon {
         problems
     }
 
-    /// QUIC is UDP, so it may share a number with a TCP port; port 0 takes whatever is free.
+    /// Finds TCP ports that are used twice. QUIC is left out because it uses UDP, and port 0 because it takes whatever is free.
     fn ports_in_conflict(&self) -> Vec<Problem> {
         let tcp = [
             ("daemon.grpc_port", self.grpc_port),
@@ -98,6 +98,7 @@ impl Daemon {
     }
 }
 
+/// Whether `text` is an IP address or a host name. An IPv6 address may end in a zone, as in `fe80::1%eth0`.
 fn is_host(text: &str) -> bool {
     let is_name = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
     let is_dotted_number =

@@ -11,7 +11,7 @@ use crate::convert::{id, user};
 pub(crate) fn to_proto(record: &TokenRecord, now: Millis) -> v1::TokenInfo {
     v1::TokenInfo {
         id: record.id.to_string(),
-        role: role(record.role) as i32,
+        role: role_to_proto(record.role) as i32,
         created_at_unix_ms: id::millis(record.created_at),
         expires_at_unix_ms: id::millis(record.expires_at),
         state: record.shown_state(now).to_owned(),
@@ -21,12 +21,13 @@ pub(crate) fn to_proto(record: &TokenRecord, now: Millis) -> v1::TokenInfo {
             TokenState::Unused | TokenState::Revoked { .. } => String::new(),
         },
         labels: record.labels.clone(),
+        // `role` is the kind of identity that the token admits. `roles` are the rights of a user who joins with it; the default is admin.
         roles: (record.role == Role::User)
             .then(|| user::roles_to_proto(record.roles.as_deref().unwrap_or(&ADMIN))),
     }
 }
 
-const fn role(role: Role) -> v1::Role {
+const fn role_to_proto(role: Role) -> v1::Role {
     match role {
         Role::Node => v1::Role::Node,
         Role::Host => v1::Role::Host,
@@ -34,6 +35,8 @@ const fn role(role: Role) -> v1::Role {
     }
 }
 
+/// Converts the number of a `v1::Role` to the kind of identity that a join token admits.
+///
 /// # Errors
 /// Returns `bad_argument` if the role is missing, unknown, or not that of a join token.
 pub(crate) fn role_of(number: i32) -> Result<Role, Rejected> {

@@ -36,23 +36,24 @@ pub(crate) enum Finding {
 /// [`Code::Usage`] with everything that is wrong with them.
 pub async fn servers(config: &Config) -> Result<String, Failure> {
     let history = History::new(config).map_err(|error| Failure::generic("a metric is not valid", &error))?;
-    let found =
+    let findings =
         [("database", history.check_database().await), ("messaging", history.check_messaging().await)];
     let (mut lines, mut problems) = (String::new(), Vec::new());
-    for (name, finding) in found {
+    for (name, finding) in findings {
         match finding {
             Finding::Off(_) => {}
             Finding::Healthy(message) => lines.push_str(&format!("{name}: {message}\n")),
             Finding::Failed(problem) => problems.push((format!("{name}: {}", problem.what), problem.next)),
         }
     }
+    // The error lists all problems, with the advice (`next`) of the first.
     let Some((_, next)) = problems.first() else { return Ok(lines) };
     let next = next.clone();
     let what: Vec<String> = problems.into_iter().map(|(what, _)| what).collect();
     Err(Failure::saying(Code::Usage, what.join("; "), next))
 }
 
-/// The lowest incarnation above all that Postgres has seen of this cluster, so that two restores of one
+/// Returns one more than the highest incarnation of this cluster that Postgres has seen, so that two restores of one
 /// backup get different event ids. Returns 0 if Postgres is unavailable, since a restore must not depend on
 /// it.
 pub(crate) async fn unused_incarnation(config: &Config, cluster: &str) -> u64 {
@@ -60,11 +61,11 @@ pub(crate) async fn unused_incarnation(config: &Config, cluster: &str) -> u64 {
     if !settings.is_configured() {
         return 0;
     }
-    let asking = Box::pin(async {
+    let lookup = Box::pin(async {
         let cursors = store::cursors(&mut Database::connect(settings).await.ok()?).await.ok()?;
         cursors.iter().filter(|row| row.cluster == cluster).map(|row| row.incarnation + 1).max()
     });
-    tokio::time::timeout(CHECK_TIMEOUT, asking).await.ok().flatten().unwrap_or(0)
+    tokio::time::timeout(CHECK_TIMEOUT, lookup).await.ok().flatten().unwrap_or(0)
 }
 
 impl History {
@@ -74,9 +75,9 @@ impl History {
         if !settings.is_configured() {
             return Finding::Off("the cluster's own event log serves history".to_owned());
         }
-        let checked = Box::pin(async {
+        let check = Box::pin(async {
             let mut database = Database::connect(settings).await?;
-            let mut found = match schema::version(&mut database, settings).await? {
+            let mut description = match schema::version(&mut database, settings).await? {
                 version @ schema::OF_FIRST_RELEASE.. => {
                     format!("connected, serves history, schema version {version}")
                 }
@@ -85,12 +86,12 @@ impl History {
                 ),
             };
             schema::check_ddl_rights(&mut database, settings).await?;
-            found.extend(database.without_tls.as_ref().map(|why| format!("; {why}")));
+            description.extend(database.without_tls.as_ref().map(|why| format!("; {why}")));
             database.close().await;
-            Ok::<_, Fault>(found)
+            Ok::<_, Fault>(description)
         });
-        match tokio::time::timeout(CHECK_TIMEOUT, checked).await {
-            Ok(Ok(found)) => Finding::Healthy(found),
+        match tokio::time::timeout(CHECK_TIMEOUT, check).await {
+            Ok(Ok(description)) => Finding::Healthy(description),
             Ok(Err(fault)) => Finding::Failed(fault.explain(settings)),
             Err(_) => Finding::Failed(super::database::timeout_error(settings)),
         }
@@ -102,6 +103,7 @@ impl History {
         if !settings.is_configured() {
             return Finding::Off("events are not published".to_owned());
         }
+        // The cluster id and the event source are left empty, because nothing is published.
         match Broker::connect(settings, String::new(), String::new()).await {
             Ok(broker) => {
                 broker.close().await;
@@ -131,8 +133,8 @@ impl History {
             ));
         }
         let projector = Projector::new(self, raft.clone());
-        let attempt = Box::pin(projector.connect()).await.map_err(|fault| fault.explain(settings))?;
-        // Catch up only after reading the cursor. A lagging node would mistake its own leader's rows for
+        let connected = Box::pin(projector.connect()).await.map_err(|fault| fault.explain(settings))?;
+        // Catch up only after `connect` has read the cursor. A lagging node would mistake its own leader's rows for
         // those of another copy of the cluster.
         if !caught_up.await {
             return Err(HistoryError::new(
@@ -140,6 +142,6 @@ impl History {
                 "look at `stratavore cluster status`",
             ));
         }
-        Box::pin(projector.rebuild(attempt, take_over)).await.map_err(|fault| fault.explain(settings))
+        Box::pin(projector.rebuild(connected, take_over)).await.map_err(|fault| fault.explain(settings))
     }
 }

@@ -3,8 +3,8 @@
 //! delivered once the broker has confirmed it. A crash or a second relay may repeat messages, but never loses
 //! one.
 //!
-//! The outbox is a Postgres table that the *projector* task fills or, without Postgres, the cluster's event
-//! log after a replicated *cursor*.
+//! With Postgres, the outbox is a table that another task, the *projector*, fills. Without Postgres, it is the part of the cluster's
+//! event log that follows a replicated *cursor*.
 
 use std::time::Duration;
 
@@ -45,13 +45,15 @@ pub(crate) struct Relay {
     raft: Handle,
     postgresql: Postgresql,
     rabbitmq: Rabbitmq,
-    shared: ExportStatus,
+    /// The progress and errors of the relay and the projector, which other tasks read. Its `now` returns a copy of them.
+    status: ExportStatus,
 }
 
 /// The state of one connection to the outbox and the broker. After an error the relay starts a new attempt.
 struct Attempt {
     outbox: Outbox,
     broker: Broker,
+    /// The messages that were read and are not confirmed yet, in one queue for each key.
     key_queues: KeyQueues,
     /// The newest row read so far.
     read_upto: Option<EventId>,
@@ -62,14 +64,17 @@ struct Attempt {
     /// Whether a message was delivered and marked, or none was waiting. Only that, and not a mere connection,
     /// resets the back-off.
     is_working: bool,
+    /// The messages that will not be sent again, and still have to be marked.
     confirmed: Vec<FinishedMessage>,
+    /// Refusals that will be retried, and still have to be recorded in the outbox.
     failed: Vec<Failed>,
     /// When the oldest entry of `confirmed` and `failed` was added.
     unmarked_since: Option<Instant>,
+    /// When the attempt began. `key_queues` measures time from here.
     began: Instant,
-    polled: Instant,
-    counted: Instant,
-    pruned: Instant,
+    last_poll: Instant,
+    last_count: Instant,
+    last_prune: Instant,
 }
 
 impl Relay {
@@ -79,7 +84,7 @@ impl Relay {
             raft,
             postgresql: history.settings.postgresql.clone(),
             rabbitmq: history.settings.rabbitmq.clone(),
-            shared: history.shared.clone(),
+            status: history.shared.clone(),
         }
     }
 
@@ -89,7 +94,7 @@ impl Relay {
         loop {
             match Box::pin(self.attempt(&mut backoff)).await {
                 Ok(never) => match never {},
-                Err(problem) => self.shared.set_relay_error(problem),
+                Err(problem) => self.status.set_relay_error(problem),
             }
             backoff.wait().await;
         }
@@ -98,7 +103,7 @@ impl Relay {
     async fn attempt(&self, backoff: &mut Backoff) -> Result<std::convert::Infallible, HistoryError> {
         let (mut outbox, mut new_messages) = self.open().await?;
         // Measure the backlog before connecting, so that the metrics show it while the broker is down.
-        self.shared.outbox(outbox.depth(&KeyQueues::default()).await?);
+        self.status.outbox(outbox.depth(&KeyQueues::default()).await?);
         let cluster = self.raft.read(|state| state.cluster().map(|cluster| cluster.id));
         let cluster = cluster.ok_or_else(|| HistoryError::new("there is no cluster here yet", "run init"))?;
         let broker = Broker::connect(&self.rabbitmq, cluster.to_string(), envelope::source(cluster)).await?;
@@ -119,13 +124,13 @@ impl Relay {
     /// The outbox, and the watch that signals more messages in it.
     async fn open(&self) -> Result<(Outbox, watch::Receiver<u64>), HistoryError> {
         if !self.postgresql.is_configured() {
-            let known = self.shared.now().relayed.map(|reached| reached.cursor);
+            let known = self.status.now().relayed.map(|reached| reached.cursor);
             let cursor = known.unwrap_or_else(|| self.history.relay_cursor(&self.raft));
             return Ok((Outbox::Log { raft: self.raft.clone(), cursor }, self.raft.applied()));
         }
-        let mut commits = self.shared.commits();
+        let mut commits = self.status.commits();
         // The projector creates the tables; until it first reports progress there is nothing to relay.
-        while self.shared.projected().is_none() {
+        while self.status.projected().is_none() {
             if commits.changed().await.is_err() {
                 std::future::pending::<()>().await;
             }
@@ -133,6 +138,7 @@ impl Relay {
         Ok((Outbox::in_postgres(&self.postgresql).await?, commits))
     }
 
+    /// Reads, publishes and marks messages until an error occurs.
     async fn follow(
         &self,
         attempt: &mut Attempt,
@@ -140,11 +146,11 @@ impl Relay {
     ) -> Result<std::convert::Infallible, HistoryError> {
         loop {
             // If another copy of the cluster has taken over the database, the outbox is that copy's, and it
-            // may use a different broker.
-            if let Some(lost) =
-                self.shared.now().projector.filter(|problem| problem.next == cursor::TAKE_OVER)
+            // may use a different broker. The projector's error is recognized by its advice, `next`.
+            if let Some(taken_over) =
+                self.status.now().projector.filter(|problem| problem.next == cursor::TAKE_OVER)
             {
-                return Err(lost);
+                return Err(taken_over);
             }
             self.upkeep(attempt).await?;
             self.read(attempt).await?;
@@ -153,11 +159,11 @@ impl Relay {
             }
             attempt.is_working |= attempt.key_queues.is_empty() && attempt.confirmed.is_empty();
             match attempt.broker.blocked_reason() {
-                Some(problem) => self.shared.set_relay_error(problem),
-                None if attempt.is_working => self.shared.clear_relay_error(),
+                Some(problem) => self.status.set_relay_error(problem),
+                None if attempt.is_working => self.status.clear_relay_error(),
                 None => {}
             }
-            self.shared.parked(attempt.key_queues.parked(attempt.began.elapsed()));
+            self.status.parked(attempt.key_queues.parked(attempt.began.elapsed()));
             let due = attempt.next_due();
             let busy = !attempt.broker.is_idle();
             tokio::select! {
@@ -180,21 +186,22 @@ impl Relay {
         if attempt.marks_are_due(now) {
             self.mark(attempt).await?;
         }
-        if now >= attempt.polled + POLL_INTERVAL {
-            attempt.polled = now;
+        if now >= attempt.last_poll + POLL_INTERVAL {
+            attempt.last_poll = now;
             attempt.more = true;
         }
-        if now >= attempt.counted + COUNT_INTERVAL {
-            attempt.counted = now;
+        if now >= attempt.last_count + COUNT_INTERVAL {
+            attempt.last_count = now;
             self.mark(attempt).await?;
             attempt.must_rewind |=
                 attempt.outbox.has_skipped_rows(attempt.read_upto, &attempt.key_queues).await?;
-            self.shared.outbox(attempt.outbox.depth(&attempt.key_queues).await?);
+            self.status.outbox(attempt.outbox.depth(&attempt.key_queues).await?);
             self.report_progress(attempt);
         }
-        if now >= attempt.pruned + PRUNE_INTERVAL {
+        if now >= attempt.last_prune + PRUNE_INTERVAL {
             let more = attempt.outbox.prune().await?;
-            attempt.pruned = if more { now + POLL_INTERVAL - PRUNE_INTERVAL } else { now };
+            // If more is left, backdate the time so that the next pruning is due after one poll interval.
+            attempt.last_prune = if more { now + POLL_INTERVAL - PRUNE_INTERVAL } else { now };
         }
         attempt.key_queues.wake(now - attempt.began);
         Ok(())
@@ -222,25 +229,27 @@ impl Relay {
         Ok(())
     }
 
+    /// Records the broker's answers. A refused message is either retried or *parked*: given up, so that its key can go on.
     fn settle(&self, attempt: &mut Attempt, settled: Vec<Settled>) {
         let now = Instant::now();
-        for Settled { message, outcome: fate } in settled {
+        for Settled { message, outcome } in settled {
             attempt.unmarked_since.get_or_insert(now);
-            if fate == PublishOutcome::Refused {
-                self.shared.counted().refused();
+            if outcome == PublishOutcome::Refused {
+                self.status.counted().refused();
                 match attempt.key_queues.failed(&message.order_key, now - attempt.began) {
                     Some(failed) => attempt.failed.push(failed),
                     None => attempt.confirmed.push((message.id, Some("refused"))),
                 }
                 continue;
             }
+            // A crash test may kill the process here.
             crash_point::reached(CrashPoint::Confirmed);
             attempt.key_queues.confirmed(&message.order_key);
-            attempt.confirmed.push((message.id, (fate == PublishOutcome::Unrouted).then_some("unrouted")));
-            if fate == PublishOutcome::Unrouted {
-                self.shared.unrouted(message.routing_key);
+            attempt.confirmed.push((message.id, (outcome == PublishOutcome::Unrouted).then_some("unrouted")));
+            if outcome == PublishOutcome::Unrouted {
+                self.status.unrouted(message.routing_key);
             } else {
-                self.shared.counted().delivered(&message);
+                self.status.counted().delivered(&message);
             }
         }
     }
@@ -263,7 +272,7 @@ impl Relay {
         if let (Outbox::Log { cursor, .. }, Some(upto)) = (&attempt.outbox, attempt.read_upto)
             && upto >= cursor.upto
         {
-            self.shared.relayed(attempt.key_queues.reached(upto));
+            self.status.relayed(attempt.key_queues.reached(upto));
         }
     }
 }
@@ -283,9 +292,9 @@ impl Attempt {
             failed: Vec::new(),
             unmarked_since: None,
             began: now,
-            polled: now,
-            counted: now,
-            pruned: now,
+            last_poll: now,
+            last_count: now,
+            last_prune: now,
         }
     }
 
@@ -298,6 +307,6 @@ impl Attempt {
     fn next_due(&self) -> Instant {
         let marks = self.unmarked_since.map(|since| since + MARK_LINGER);
         let wake = self.key_queues.next_wake().map(|after| self.began + after);
-        [marks, wake].into_iter().flatten().fold(self.polled + POLL_INTERVAL, Instant::min)
+        [marks, wake].into_iter().flatten().fold(self.last_poll + POLL_INTERVAL, Instant::min)
     }
 }

@@ -2,18 +2,17 @@
 //! reads no clock: it is told what happens and when, and returns what to answer and what to propose. Time is
 //! counted from any fixed moment and never goes back. Rule numbers such as P7 refer to docs/protocol.md.
 //!
-//! A timer belongs to one host epoch: the period from a host's admission to its next fence. It runs from the
-//! later of the last renewal received in this Raft term and the term's own first commit. All timers are
-//! discarded when the term ends.
+//! A host keeps its *lease* by renewing it, and a *grant* is the leader's positive answer to a renewal. A *hold* is how long a runner
+//! may keep running without contact, unless it is a `keep` runner, which never stops for that reason. The *shim*, the process that
+//! supervises a runner, enforces the deadline. A *fence* is the leader's committed declaration that runners of a silent host are dead; it
+//! *covers* the runners that it names.
 //!
-//! A *hold* is how long a `stop` runner may keep running without contact. A *fence* is the leader's committed declaration that runners
-//! of a silent host are dead; it *covers* the runners that it names.
+//! A *host epoch* is the period from a host's admission to its next fence, and each has one timer. The timer runs from the last renewal
+//! received in this Raft term, or from the term's first commit if that is later. All timers are discarded when the term ends.
 //!
-//! An *extended grant* gives runners more time than usual: no deadline on a cluster's only host, or longer
-//! holds during maintenance. A grant is the leader's positive answer to a lease renewal, and a runner's
-//! *shim*, its supervising process, enforces the deadline. When the extension ends, the leader sends
-//! *bounding grants*, which bring the deadlines back to normal. One unbroken series of bounding grants is a
-//! *phase*; the host confirms the normal deadlines by repeating the phase's number in a renewal (rule P13).
+//! An *extended grant* gives runners more time than usual: no deadline on a cluster's only host, or longer holds during maintenance.
+//! When the extension ends, the leader sends *bounding grants*, which bring the deadlines back to normal. One unbroken series of bounding
+//! grants is a *phase*; the host confirms the normal deadlines by repeating the phase's number in a renewal (rule P13).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -28,8 +27,8 @@ use stratavore_model::{COVERED_MAX, Command, Covered, Epoch, HostId, waited_enou
 /// Time since a fixed moment; see the module.
 pub type Moment = Duration;
 
-/// A leader whose loop was paused for longer than a lease divided by this must not conclude anything from
-/// missed renewals (rule P13).
+/// The leader counts as stalled if its loop was paused for longer than the lease divided by this number. It then must not conclude
+/// anything from missed renewals (rule P13).
 const STALL_DIVISOR: u32 = 2;
 
 /// What the applied state says about one host.
@@ -82,8 +81,8 @@ pub trait LeaseState {
 pub struct Renewal {
     pub host: HostId,
     pub host_epoch: Epoch,
-    /// The number of the phase whose bounding grant the host has carried out: every shim that needs a
-    /// deadline has had one since then (rule P13). 0 if the host confirms no phase.
+    /// The number of the phase that the host confirms, or 0 for none. It confirms a phase once it has applied a bounding grant of that
+    /// phase to every shim that needs a deadline (rule P13).
     pub bounded_phase: u64,
     /// The applied log index at which `terms` were read.
     pub at: u64,
@@ -163,7 +162,7 @@ impl Leases {
         *timer = (*timer).max(renewal.received);
         let phase = self.phase(key, terms.lower, renewal.at);
         // Only a confirmation of the current phase counts: since an earlier phase, an extended grant may have raised the deadlines.
-        let due = (phase != 0 && renewal.bounded_phase == phase).then(|| {
+        let to_propose = (phase != 0 && renewal.bounded_phase == phase).then(|| {
             Command::LeaseBounded(LeaseBounded {
                 host: renewal.host,
                 host_epoch: renewal.host_epoch,
@@ -171,14 +170,14 @@ impl Leases {
             })
         });
         let unbounded = terms.bound == LeaseBound::Unbounded;
-        (RenewalAnswer::Grant { unbounded, phase, widen_ms: terms.widen_ms }, due)
+        (RenewalAnswer::Grant { unbounded, phase, widen_ms: terms.widen_ms }, to_propose)
     }
 
-    /// Returns the phase number for a grant. A bounding grant (`lower`) continues the current phase, or begins one numbered `at`. Any
+    /// Returns the phase number for a grant. A bounding grant continues the current phase, or begins one numbered `log_index`. Any
     /// other grant ends the phase and gets 0. Every grant passes through here, so no phase outlasts an extended grant.
-    fn phase(&mut self, key: (HostId, Epoch), lower: bool, at: u64) -> u64 {
-        if lower {
-            return *self.bounding.entry(key).or_insert(at);
+    fn phase(&mut self, key: (HostId, Epoch), is_bounding: bool, log_index: u64) -> u64 {
+        if is_bounding {
+            return *self.bounding.entry(key).or_insert(log_index);
         }
         self.bounding.remove(&key);
         0
@@ -188,14 +187,14 @@ impl Leases {
     /// 20,000 such hosts, and this runs twenty times per lease.
     pub fn on_tick(&mut self, now: Moment, state: &impl LeaseState) -> Vec<Command> {
         let hosts = state.hosts();
-        let shortest_ms = hosts.iter().map(|view| view.ttl_ms).min().unwrap_or(u64::MAX);
+        let min_ttl_ms = hosts.iter().map(|view| view.ttl_ms).min().unwrap_or(u64::MAX);
         let gap = now.saturating_sub(self.last_tick);
         self.last_tick = now;
         self.sync_timers(now, &hosts);
-        if was_stalled(gap, shortest_ms) {
-            self.restart(now, gap, &hosts);
+        if was_stalled(gap, min_ttl_ms) {
+            self.restart_timers(now, gap, &hosts);
         }
-        let is_overdue = |since: Moment| waited_enough(shortest_ms, millis(now.saturating_sub(since)));
+        let is_overdue = |since: Moment| waited_enough(min_ttl_ms, millis(now.saturating_sub(since)));
         let overdue: BTreeSet<HostId> =
             self.timers.iter().filter(|(_, since)| is_overdue(**since)).map(|((host, _), _)| *host).collect();
         let mut due = Vec::new();
@@ -221,7 +220,7 @@ impl Leases {
 
     /// After this leader was stalled for `gap`, restarts the timers of the hosts whose renewals it may have
     /// missed (rule P13).
-    fn restart(&mut self, now: Moment, gap: Duration, hosts: &[HostView]) {
+    fn restart_timers(&mut self, now: Moment, gap: Duration, hosts: &[HostView]) {
         tracing::warn!(gap_ms = gap.as_millis(), "this leader was stalled; its lease timers restart");
         for view in hosts.iter().filter(|view| was_stalled(gap, view.ttl_ms)) {
             self.timers.extend(view.epochs().map(|epoch| ((view.host, epoch), now)));

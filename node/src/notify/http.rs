@@ -1,6 +1,6 @@
 //! HTTP calls to message services such as Slack, and the error type of all delivery attempts. Errors use fixed texts, because users see
-//! them: the library's errors quote the URL, which is a secret, and a response body could expose any internal server that the node can
-//! reach.
+//! them. The errors of `reqwest` would quote the URL, which is a secret. A response body could expose any internal server that the node
+//! can reach.
 
 use std::error::Error;
 use std::io;
@@ -15,8 +15,8 @@ use super::address::{self, AddressError};
 
 /// The time limit for sending one message, from connecting to the response.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(15);
-/// The time limit between two reads of a long response. ntfy sends a keepalive every 45 s, and Telegram replies at the end of each long
-/// poll.
+/// The time limit between two reads of a long response. The push service ntfy sends a keepalive every 45 s, and Telegram replies at the
+/// end of each long poll.
 const READ_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The reason why a call to a message service failed.
@@ -73,8 +73,8 @@ impl From<reqwest::Error> for ServiceError {
         if let Some(address_error) = find_cause::<AddressError>(&error) {
             return Self::new(address_error);
         }
-        if let Some(failed) = Self::of_certificate(&error) {
-            return failed;
+        if let Some(certificate_error) = Self::of_certificate(&error) {
+            return certificate_error;
         }
         Self::new(if error.is_connect() { "the server cannot be reached" } else { "the connection broke" })
     }
@@ -86,13 +86,14 @@ struct CheckedResolver;
 impl Resolve for CheckedResolver {
     fn resolve(&self, name: Name) -> Resolving {
         Box::pin(async move {
+            // The port is 0 because `reqwest` fills in that of the URL.
             let addresses: Addrs = Box::new(address::resolve(name.as_str(), 0).await?.into_iter());
             Ok(addresses)
         })
     }
 }
 
-/// Builds the HTTP client. It follows no redirect and uses no proxy, since either would bypass the address check.
+/// Builds the HTTP client. It follows no redirect and uses no proxy, since either would bypass [`CheckedResolver`].
 pub(super) fn client() -> Result<Client, ServiceError> {
     let builder = || -> ClientBuilder {
         Client::builder()

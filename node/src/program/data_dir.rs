@@ -41,7 +41,7 @@ pub(crate) struct Ports {
     pub(crate) metrics: u16,
 }
 
-/// `node.json`: written last by `init`, so a directory that has it is complete.
+/// `node.json`: written last by `init` or `join`, so a directory that has it is complete.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct NodeFile {
@@ -72,17 +72,17 @@ impl NodeFile {
 
 /// Builds the error with which a removed node exits. If the removal is certain, also writes the `removed`
 /// marker.
-pub(crate) fn removal_failure(node: NodeId, out: &RemovalSource, dir: &DataDir) -> Failure {
-    match out {
+pub(crate) fn removal_failure(node: NodeId, source: &RemovalSource, dir: &DataDir) -> Failure {
+    match source {
         RemovalSource::Removed(reason) => {
             DataDir::mark_removed(dir.path(), reason);
             removed(node.0, reason)
         }
-        RemovalSource::LeftBehind(by) => Failure::saying(
+        RemovalSource::LeftBehind(reporting_nodes) => Failure::saying(
             Code::Removed,
             format!(
                 "node {node} has no quorum: {} were recovered without it and report it as removed, and no other member answers",
-                format_nodes(by)
+                format_nodes(reporting_nodes)
             ),
             format!(
                 "if that is the cluster to keep, join again with a new token and an empty --data-dir. This directory may \
@@ -134,17 +134,17 @@ impl DataDir {
     }
 
     fn refuse_existing_node(&self) -> Result<(), Failure> {
-        let Some(present) = self.node_file()? else { return Ok(()) };
+        let Some(existing) = self.node_file()? else { return Ok(()) };
         let path = self.path.display();
         Err(Failure::saying(
             Code::Conflict,
-            format!("{path} already holds node {} of cluster {}", present.node_id, present.cluster_id),
+            format!("{path} already holds node {} of cluster {}", existing.node_id, existing.cluster_id),
             format!("start it with `stratavored run --data-dir {path}`, or choose an empty directory"),
         ))
     }
 
-    /// Creates the directory if it is missing and locks it for `join`. An interrupted join is restarted with the key it had, because the
-    /// token may already be spent for that key.
+    /// Creates the directory if it is missing and locks it for `join`. An interrupted join is restarted with the private key that it
+    /// had, because the single-use join token may already be spent for that key.
     ///
     /// # Errors
     /// As [`DataDir::create`].
@@ -166,6 +166,7 @@ impl DataDir {
                 _ => {}
             }
         }
+        // This file records how far the Raft log has been synced, so it goes with the log.
         fs::remove_file(path.join("high-water-mark")).ok();
         Ok(data_dir)
     }
@@ -253,6 +254,7 @@ impl DataDir {
         }
     }
 
+    /// Reads `node.json`. Returns `None` if it does not exist.
     fn node_file(&self) -> Result<Option<NodeFile>, Failure> {
         let path = self.path.join("node.json");
         let text = match fs::read_to_string(&path) {

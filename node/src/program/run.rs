@@ -12,8 +12,8 @@ use crate::server::{Options, Server};
 /// The node could not start, or had to stop on its own.
 pub async fn run(options: Options) -> Result<(), Failure> {
     raise_file_limit();
-    let stop = |kind| signal(kind).map_err(|error| Failure::generic("cannot watch for signals", &error));
-    let (mut terminate, mut interrupt) = (stop(SignalKind::terminate())?, stop(SignalKind::interrupt())?);
+    let watch = |kind| signal(kind).map_err(|error| Failure::generic("cannot watch for signals", &error));
+    let (mut terminate, mut interrupt) = (watch(SignalKind::terminate())?, watch(SignalKind::interrupt())?);
     let mut server = tokio::select! {
         started = Server::start(options) => started?,
         _ = terminate.recv() => return Ok(()),
@@ -26,6 +26,7 @@ pub async fn run(options: Options) -> Result<(), Failure> {
         // designed to survive a crash.
         failure = server.failed() => return Err(failure),
     }
+    // Shut down gracefully. Runners keep running.
     server.drain().await;
     Ok(())
 }

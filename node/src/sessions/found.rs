@@ -1,6 +1,8 @@
 //! Reads *found* sessions: those that exist in the nodes' session store but have no row in the replicated
 //! state, for example after a restore (rule S3 in docs/protocol.md). Their rows are rebuilt from their
 //! *journals*, the records that each run of a session writes to the store.
+//!
+//! The store keeps a session's data in a *scope* that is named after the session's id. A journal is numbered by the *epoch* of its run.
 
 use std::sync::Arc;
 
@@ -48,7 +50,9 @@ impl Sessions {
 
     async fn read_row(&self, id: Uuid) -> Result<Option<SessionRecord>, ApiError> {
         let scope = id.to_string();
+        // `ends` returns the end position of each journal, the oldest first.
         let Some(end) = conversation::ends(self, &scope).await?.pop() else { return Ok(None) };
+        // The journal's first record, which describes the session.
         let mut begin = conversation::begin(self, &scope, end).await?;
         if end.epoch == 0 {
             // A client may have uploaded journal 0, so do not trust the identities in it.
@@ -63,11 +67,12 @@ impl Sessions {
                 _ => {}
             }
         }
-        Ok(row(id, end.epoch, begin, totals, closed))
+        Ok(build_row(id, end.epoch, begin, totals, closed))
     }
 }
 
-fn row(id: Uuid, epoch: u64, begin: Begin, totals: Totals, closed: bool) -> Option<SessionRecord> {
+/// `closed` says that the journal records the end of its run. Returns `None` if the session's name or project is not valid.
+fn build_row(id: Uuid, epoch: u64, begin: Begin, totals: Totals, closed: bool) -> Option<SessionRecord> {
     let Totals {
         at_ms,
         own_id,
@@ -80,11 +85,12 @@ fn row(id: Uuid, epoch: u64, begin: Begin, totals: Totals, closed: bool) -> Opti
         files_changed,
     } = totals;
     let Begin { agent, needs, chat, command, env, workdir, tty, isolated, .. } = begin;
+    // A session of a plain command keeps running when its host loses contact with the cluster; one of an AI agent stops.
     let on_disconnect = if agent == "command" { OnDisconnect::Keep } else { OnDisconnect::Stop };
     let session =
         SessionSpec { id, agent, needs, chat, workspace: Workspace::Worktree, ..SessionSpec::default() };
     let session = Some(Box::new(session));
-    let joint = |host| ResumePoint {
+    let resume_point_on = |host| ResumePoint {
         epoch: id::epoch_of(names::epoch(epoch)),
         host,
         after: None,
@@ -106,7 +112,7 @@ fn row(id: Uuid, epoch: u64, begin: Begin, totals: Totals, closed: bool) -> Opti
         }),
         created_by: begin.person.parse().unwrap_or(Actor::System),
         runner: begin.runner.parse().ok(),
-        resume_point: begin.host.parse().ok().map(joint),
+        resume_point: begin.host.parse().ok().map(resume_point_on),
         requested_host: None,
         summary: Summary {
             own_id,

@@ -2,8 +2,8 @@
 //! all of them. The leader sends its own proposals through this module.
 //!
 //! An entry is *in flight* from when it is sent until its result is known. If no entry is in flight, a proposal is sent at once. If one
-//! is in flight, a second entry is sent only when enough proposals are waiting: half of the recent peak number of callers, or a full
-//! batch. Many small entries would cost more than they gain.
+//! is in flight, a second entry is sent only when enough proposals are waiting, because many small entries would cost more than they
+//! gain. Enough is a full batch, or half of the largest number of callers that have recently waited at the same time.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -42,6 +42,7 @@ type ProposeResult = Result<Applied, ProposeError>;
 /// Batches and writes the proposals of this node while it leads. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Batcher {
+    /// The running openraft instance.
     core: Core,
     runtime: runtime::Handle,
     open_batch: Arc<Mutex<OpenBatch>>,
@@ -84,8 +85,10 @@ impl OpenBatch {
     }
 }
 
+/// One caller's request that waits to be written.
 struct Proposal {
     entry: Entry,
+    /// `entry` in its encoded form.
     bytes: Bytes,
     reply_channel: oneshot::Sender<ProposeResult>,
 }
@@ -138,8 +141,8 @@ impl Batcher {
         match self.slot_or_enqueue(entry, bytes) {
             Ok((_slot, entry, bytes)) => self.write_alone(entry, bytes).await,
             // The sender is only dropped unused when the runtime shuts down.
-            Err(reply_channel) => {
-                reply_channel.await.unwrap_or_else(|_| Err(ProposeError::Stopped("shutting down".into())))
+            Err(reply_receiver) => {
+                reply_receiver.await.unwrap_or_else(|_| Err(ProposeError::Stopped("shutting down".into())))
             }
         }
     }
@@ -151,7 +154,7 @@ impl Batcher {
         entry: Entry,
         bytes: Bytes,
     ) -> Result<(InFlightSlot, Entry, Bytes), oneshot::Receiver<ProposeResult>> {
-        let (reply_channel, waiter) = oneshot::channel();
+        let (reply_channel, reply_receiver) = oneshot::channel();
         let to_send = {
             let mut open_batch = self.lock();
             if open_batch.add_caller() {
@@ -161,7 +164,7 @@ impl Batcher {
             open_batch.take_ready()
         };
         self.send(to_send);
-        Err(waiter)
+        Err(reply_receiver)
     }
 
     /// Writes the proposals, if there are any, in a background task.
@@ -193,8 +196,9 @@ impl Batcher {
 
     /// Writes several proposals as one batch entry, and gives each caller its own reply or the common error.
     async fn write_batch(self, slot: InFlightSlot, proposals: Vec<Proposal>) {
-        let newest = proposals.iter().map(|proposal| proposal.entry.at).max().unwrap_or_default();
-        let at = self.core.clock_time().unwrap_or(newest);
+        // The batch's timestamp comes from the leader's clock or, if none is set, from its newest proposal.
+        let newest_time = proposals.iter().map(|proposal| proposal.entry.at).max().unwrap_or_default();
+        let at = self.core.clock_time().unwrap_or(newest_time);
         let bytes = encode_batch(at, proposals.iter().map(|proposal| &proposal.bytes));
         let (entries, waiters): (Vec<_>, Vec<_>) =
             proposals.into_iter().map(|proposal| (proposal.entry, proposal.reply_channel)).unzip();
@@ -263,6 +267,7 @@ mod tests {
         let mut open_batch = OpenBatch::default();
         arrive(&mut open_batch, 64);
         let (mut in_flight, mut entries) = (VecDeque::from([1, 1]), 0);
+        // The first two proposals were sent at once.
         let mut queued = 62;
         while entries < 100 {
             // The oldest entry completes, and each of its callers makes a new proposal.
@@ -298,6 +303,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn p7_term_bound_entries_and_batches_bypass_batching() {
         let (node, batcher, _slot) = busy_leader().await;
+        // `project(n)` is an entry that creates the project `pN`.
         let term_bound = Entry { term: Some(node.handle().metrics().term), ..project(1) };
         let batch =
             Entry { command: ModelCommand::Batch(vec![project(2)]), ..empty_batch(model::Millis(1000)) };

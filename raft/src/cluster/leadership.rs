@@ -26,7 +26,7 @@ pub(crate) const CAUGHT_UP_LAG: u64 = 100;
 /// How long one transfer may take before the next candidate is tried. An election takes two round trips and two syncs.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How many maximum election timeouts to wait for an ordinary election after all transfers have failed.
+/// How long to wait for an ordinary election after all transfers have failed, as a multiple of the longest election timeout.
 const ELECTION_WAIT_TIMEOUTS: u32 = 6;
 
 /// Pause between two checks of a successor's log.
@@ -42,8 +42,8 @@ impl Handle {
     /// Sets whether this node campaigns and accepts a transfer of leadership. A node whose state is damaged must not (rule P24 in
     /// docs/protocol.md). Such a node still votes and keeps its log. If it is the leader, or is elected because no other node can be, it
     /// transfers leadership as soon as possible. A restart resets the setting to true.
-    pub fn set_may_lead(&self, may: bool) {
-        self.shared.core.set_may_lead(may);
+    pub fn set_may_lead(&self, may_lead: bool) {
+        self.shared.core.set_may_lead(may_lead);
     }
 
     /// Whether this node is willing to lead.
@@ -54,15 +54,15 @@ impl Handle {
 
     /// Sets the clock from which this node, while it leads, takes the timestamps of its own and of forwarded entries (rule P4). Without a
     /// clock, an entry keeps the time that its proposer gave it.
-    pub fn set_leader_clock(&self, stamp: LeaderClock) {
-        self.shared.core.set_stamp(stamp);
+    pub fn set_leader_clock(&self, clock: LeaderClock) {
+        self.shared.core.set_stamp(clock);
     }
 
-    /// The time by the clock that [`Self::set_leader_clock`] has set, or `own` if none is set. The leader's background tasks decide by
+    /// The time by the clock that [`Self::set_leader_clock`] has set, or `fallback` if none is set. The leader's background tasks decide by
     /// this time.
     #[must_use]
-    pub fn leader_time_or(&self, own: Millis) -> Millis {
-        self.shared.core.clock_time().unwrap_or(own)
+    pub fn leader_time_or(&self, fallback: Millis) -> Millis {
+        self.shared.core.clock_time().unwrap_or(fallback)
     }
 
     /// Hands leadership to `to`, or to the willing voter with the longest log, and waits until another node leads. Returns the new
@@ -71,9 +71,9 @@ impl Handle {
     /// # Errors
     /// See [`TransferError`]. The leader may still change after [`TransferError::Failed`], but not after the other errors.
     pub async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
-        let now = self.shared.core.current_leadership();
-        if !now.is_leader {
-            return Err(TransferError::NotLeader { leader: now.leader });
+        let current = self.shared.core.current_leadership();
+        if !current.is_leader {
+            return Err(TransferError::NotLeader { leader: current.leader });
         }
         let candidates = self.candidates(to).await?;
         let mut leadership = self.leadership();
@@ -103,8 +103,8 @@ impl Handle {
     /// The voters that respond and are willing to lead, those with the longest log first. With `to`, only that voter is considered.
     async fn candidates(&self, to: Option<NodeId>) -> Result<Vec<NodeId>, TransferError> {
         let me = self.shared.core.id();
-        let view = self.membership();
-        let mut voters: Vec<NodeId> = view.voters().filter(|voter| *voter != me).collect();
+        let membership = self.membership();
+        let mut voters: Vec<NodeId> = membership.voters().filter(|voter| *voter != me).collect();
         if let Some(to) = to {
             if to == me {
                 return Err(TransferError::Refused(format!("node {to} leads already")));
@@ -119,10 +119,10 @@ impl Handle {
         let answers = futures::future::join_all(requests).await;
         let reasons: Vec<String> =
             answers.iter().filter_map(|(_, answer)| answer.as_ref().err().cloned()).collect();
-        let matched = self.shared.core.matched();
+        let replicated_upto = self.shared.core.matched();
         let mut willing: Vec<NodeId> =
             answers.into_iter().filter(|(_, answer)| answer.is_ok()).map(|(voter, _)| voter).collect();
-        willing.sort_by_key(|voter| Reverse(matched.get(&voter.0).copied().unwrap_or(0)));
+        willing.sort_by_key(|voter| Reverse(replicated_upto.get(&voter.0).copied().unwrap_or(0)));
         match willing.is_empty() {
             false => Ok(willing),
             true if reasons.is_empty() => Err(TransferError::Refused("there is no other voter".into())),
@@ -171,12 +171,12 @@ async fn wait_for_other_leader(
     leadership: &mut watch::Receiver<Leadership>,
     max_wait: Duration,
 ) -> Option<NodeId> {
-    let other = leadership.wait_for(|now| !now.is_leader && now.leader.is_some());
+    let other = leadership.wait_for(|current| !current.is_leader && current.leader.is_some());
     tokio::time::timeout(max_wait, other).await.ok()?.ok()?.leader
 }
 
 /// Follows the core's metrics. It publishes changes of leadership and this node's removal, and reports a crash of the core to `fatal`. It
-/// also pauses the core's timer while this node leads a single-node cluster, which would otherwise wake up fifty times a second.
+/// also pauses the core's timer while this node leads a single-node cluster; the timer would otherwise fire fifty times a second.
 pub(crate) async fn watch_core(
     raft: Raft,
     leadership: watch::Sender<Leadership>,
@@ -188,7 +188,7 @@ pub(crate) async fn watch_core(
     let mut was_member = false;
     loop {
         raft.runtime_config().tick(!leads_alone(&metrics.borrow_watched()));
-        let (now, failure) = {
+        let (current, failure) = {
             let core = metrics.borrow_watched();
             // A node that is catching up also applies configurations from before it joined. So it counts as removed only if it was a
             // member earlier.
@@ -197,12 +197,12 @@ pub(crate) async fn watch_core(
                 removed.send_replace(true);
             }
             was_member = member;
-            let me = core.state == ServerState::Leader && core.running_state.is_ok();
+            let is_leader = core.state == ServerState::Leader && core.running_state.is_ok();
             let leader = core.current_leader.map(NodeId);
-            let now = Leadership { leader, term: core.current_term, is_leader: me };
-            (now, core.running_state.as_ref().err().cloned())
+            let current = Leadership { leader, term: core.current_term, is_leader };
+            (current, core.running_state.as_ref().err().cloned())
         };
-        leadership.send_if_modified(|before| std::mem::replace(before, now) != now);
+        leadership.send_if_modified(|before| std::mem::replace(before, current) != current);
         match failure {
             None => {}
             // A clean shutdown ends the core too.

@@ -21,6 +21,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
+    /// The command-line flags that request this kind. They are also the content of the marker.
     const fn flags(self) -> &'static str {
         match self {
             Self::Alone => "--accept-loss",
@@ -58,6 +59,8 @@ pub fn is_half_recovered(data_dir: &Path) -> bool {
     Layout::new(data_dir).recovering().exists()
 }
 
+/// Checks that no recovery is unfinished in this directory.
+///
 /// # Errors
 /// [`OpenError::HalfRecovered`] if the marker exists.
 pub(crate) fn check_finished(layout: &Layout) -> Result<(), OpenError> {

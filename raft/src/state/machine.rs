@@ -34,8 +34,8 @@ async fn blocking<T: Send + 'static>(
     doing: &'static str,
     work: impl FnOnce(&StateStore) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    let shared = store.clone();
-    let result = tokio::task::spawn_blocking(move || work(&shared)).await.map_err(io::Error::other)?;
+    let store_clone = store.clone();
+    let result = tokio::task::spawn_blocking(move || work(&store_clone)).await.map_err(io::Error::other)?;
     result.inspect_err(|error| store.fatal().storage(doing, error))
 }
 
@@ -53,6 +53,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = Self;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
+        // The image is the state in memory, with its log position.
         let image = self.store.image();
         Ok((image.applied, image.membership.clone()))
     }
@@ -64,14 +65,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         // openraft passes at most one range of committed entries per call. They all go into one write batch.
         let batch: Vec<EntryResponder<TypeConfig>> = entries.try_collect().await?;
         let (entries, responders): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
-        let answer = |responses: Vec<Response>| {
+        let send_responses = |responses: Vec<Response>| {
             for (responder, response) in responders.into_iter().zip(responses) {
                 if let Some(responder) = responder {
                     responder.send(response);
                 }
             }
         };
-        self.store.apply(&entries, answer).await
+        self.store.apply(&entries, send_responses).await
     }
 
     async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {

@@ -3,7 +3,7 @@
 //! cgroup of its own.
 //!
 //! When the shim exits, for any reason, the guardian kills every process in the leaf and removes it. It also kills processes that have
-//! left the leaf: it is a subreaper, so they become its children when the shim dies.
+//! left the leaf: the guardian is a subreaper, so they become its children when the shim dies.
 
 use std::io::Read;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -36,12 +36,14 @@ pub(in crate::shim) fn watch(shim_pipe: OwnedFd, leaf: &Leaf, shim: Pid) -> ! {
         // The guardian only sleeps from here on.
         release_code_pages();
     }
-    let mut end = std::fs::File::from(shim_pipe);
+    let mut read_end = std::fs::File::from(shim_pipe);
     let mut byte = [0];
-    while end.read(&mut byte).is_err() {}
+    // This blocks until the shim exits. A read that is interrupted is repeated.
+    while read_end.read(&mut byte).is_err() {}
     let (own_pid, mut shim_alive) = (rustix::process::getpid().as_raw_pid(), true);
     for _ in 0..CHECKS_MAX {
         leaf.kill();
+        // Reap all children that have ended, without blocking.
         let status = loop {
             match wait() {
                 WaitResult::Ended(pid, _) => shim_alive &= pid != shim,
@@ -63,6 +65,7 @@ pub(in crate::shim) fn watch(shim_pipe: OwnedFd, leaf: &Leaf, shim: Pid) -> ! {
     exit_now(0)
 }
 
+/// Whether the shim exits within `time`.
 fn ends_within(shim_pipe: &OwnedFd, time: Timespec) -> bool {
     poll(&mut [PollFd::new(shim_pipe, PollFlags::IN)], Some(&time)).is_ok_and(|ready| ready > 0)
 }

@@ -1,5 +1,5 @@
-//! Converts text between an editor and a session, for `stratavore acp`. Editors render Markdown, so all text except the agent's own prose
-//! is escaped or put into a code block.
+//! Converts text between an editor and a session, for `stratavore acp` (the Agent Client Protocol). Editors render Markdown, so all text
+//! except the AI agent's own prose is escaped or put into a code block.
 
 use std::path::Path;
 
@@ -12,8 +12,8 @@ const PROMPT_BYTES_MAX: usize = 1 << 20;
 
 /// Wraps text in a Markdown code block. The fence is longer than any run of backticks in the text, so the text cannot close the block.
 pub(super) fn fenced(text: &str) -> String {
-    let longest = text.split(|c| c != '`').map(str::len).max().unwrap_or(0);
-    let fence = "`".repeat(longest.max(2) + 1);
+    let longest_run = text.split(|c| c != '`').map(str::len).max().unwrap_or(0);
+    let fence = "`".repeat(longest_run.max(2) + 1);
     format!("{fence}\n{text}\n{fence}")
 }
 
@@ -31,6 +31,7 @@ pub(super) fn plain(text: &str) -> String {
 /// that directory.
 pub(super) fn message(blocks: &[ContentBlock], cwd: &Path) -> Result<String> {
     let refused = |cause: &str, next: &str| Failure::usage("cannot send this prompt").cause(cause).next(next);
+    // An embedded file appears as its path in `message`. Its content is collected in `attached`, which goes at the end.
     let (mut message, mut attached) = (String::new(), String::new());
     for block in blocks {
         let part = match block {
@@ -62,6 +63,7 @@ pub(super) fn message(blocks: &[ContentBlock], cwd: &Path) -> Result<String> {
 fn relative_path(uri: &str, cwd: &Path) -> String {
     let below_cwd = |url: url::Url| {
         let path = url.to_file_path().ok().filter(|_| url.scheme() == "file")?;
+        // The fragment selects lines of the file.
         let lines = url.fragment().map(|lines| format!("#{lines}")).unwrap_or_default();
         Some(format!("./{}{lines}", path.strip_prefix(cwd).ok()?.display()))
     };

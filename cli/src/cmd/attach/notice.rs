@@ -7,13 +7,14 @@ use tokio::time::Instant;
 pub(super) enum Notice {
     /// Says how to detach. It also disappears when the user types or the runner writes much output.
     Greeting { until: Instant },
-    /// Any other notice.
+    /// Any other notice that disappears after a time.
     Timed { until: Instant },
     /// Says that the connection is lost. It stays until the connection is back.
     Lost,
 }
 
 impl Notice {
+    /// When the notice disappears by itself, if it does.
     pub(super) fn until(self) -> Option<Instant> {
         match self {
             Self::Greeting { until } | Self::Timed { until } => Some(until),

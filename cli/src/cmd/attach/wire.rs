@@ -26,6 +26,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// Timeout of one attempt to open; after it another node is tried.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// An open stream: its responses, and the sender for its requests.
 type Opened = (Box<Streaming<AttachResponse>>, mpsc::Sender<AttachRequest>);
 
 enum State<'a> {
@@ -45,6 +46,7 @@ enum State<'a> {
 pub(crate) struct Wire<'a> {
     client: &'a Client,
     state: State<'a>,
+    /// The pause before the next attempt to reopen the stream.
     pause: Duration,
     lost_at: Option<Instant>,
     /// The stream has ended once without an exit message, and has delivered nothing new since it was reopened.
@@ -71,7 +73,7 @@ pub(crate) enum Event {
 }
 
 impl<'a> Wire<'a> {
-    /// Opens the stream, with the same retries as any read, and returns its first message too.
+    /// Opens the stream, with the same retries as any read, and returns its first message too. `doing` describes the operation in errors.
     ///
     /// # Errors
     /// The cluster's refusal, or that no node responded in time.
@@ -80,22 +82,24 @@ impl<'a> Wire<'a> {
         doing: &str,
         open: AttachOpen,
     ) -> Result<(Self, AttachResponse)> {
+        // The closure can return only the stream, so it passes the sender and the first message out through these cells.
         let sender = RefCell::new(None);
         let first = RefCell::new(None);
+        let resumed = false;
         let stream = client
-            .open(doing, false, async |channel| {
+            .open(doing, resumed, async |channel| {
                 let (requests, stream) = open_stream(channel, open.clone()).await?;
                 let mut stream = stream.into_inner();
                 // A refusal by the host arrives as the first item of the stream. Read it here, so that it is retried or reported like a
                 // refused call.
-                let message = stream.message().await?.ok_or_else(ended_early)?;
+                let message = stream.message().await?.ok_or_else(ended_at_once)?;
                 sender.replace(Some(requests));
                 first.replace(Some(message));
                 Ok(tonic::Response::new(stream))
             })
             .await?;
         let (Some(requests), Some(message)) = (sender.take(), first.take()) else {
-            return Err(Failure::from_status(&ended_early(), doing));
+            return Err(Failure::from_status(&ended_at_once(), doing));
         };
         let state = State::Open { stream: Box::new(stream), requests, ready: true };
         Ok((Self { client, state, pause: PAUSE_MIN, lost_at: None, ended_early: false }, message))
@@ -140,6 +144,7 @@ impl<'a> Wire<'a> {
                         *ready = true;
                         self.pause = PAUSE_MIN;
                         self.lost_at = None;
+                        // Every reopened stream begins with `Ready`, so that message does not count as something new.
                         self.ended_early &=
                             matches!(message.message, Some(attach_response::Message::Ready(_)));
                         return Event::Message(message);
@@ -189,7 +194,7 @@ async fn try_open(client: &Client, open: AttachOpen) -> std::result::Result<Open
         return Err(AttemptError::Broken("no answer".to_owned()));
     };
     let stream = opened?;
-    let sender = requests.take().ok_or_else(|| AttemptError::Refused(ended_early()))?;
+    let sender = requests.take().ok_or_else(|| AttemptError::Refused(ended_at_once()))?;
     Ok((Box::new(stream), sender))
 }
 
@@ -199,12 +204,12 @@ async fn open_stream(
 ) -> std::result::Result<(mpsc::Sender<AttachRequest>, tonic::Response<Streaming<AttachResponse>>), Status> {
     let (requests, receiver) = mpsc::channel(REQUESTS_QUEUED);
     let first = AttachRequest { message: Some(attach_request::Message::Open(open)) };
-    requests.try_send(first).map_err(|_| ended_early())?;
+    requests.try_send(first).map_err(|_| ended_at_once())?;
     let stream = client::terminal(channel).attach(ReceiverStream::new(receiver)).await?;
     Ok((requests, stream))
 }
 
-fn ended_early() -> Status {
+fn ended_at_once() -> Status {
     Status::unavailable("the node ended the stream before it began")
 }
 

@@ -23,17 +23,20 @@ pub(super) const FIELD_BYTES_MAX: usize = 4096;
 #[derive(Debug)]
 pub(super) enum Dialog {
     Pager {
+        /// Identifies this pager, so that text which arrives late for an earlier one can be dropped.
         number: u64,
         title: String,
         text: Pager,
     },
     Question(Box<QuestionDialog>),
+    /// Asks whether to kill the runner of this list entry.
     Kill(Rc<Entry>),
-    /// The form that starts a session. `State` owns its values and passes it the keys.
+    /// The form that starts a session. The dashboard's `State` holds the form's values and handles its keys.
     Launch,
     Move {
         entry: Rc<Entry>,
         hosts: Vec<Rc<Host>>,
+        /// The index of the selected host.
         at: usize,
     },
 }
@@ -59,6 +62,7 @@ impl Dialog {
             }
             (Self::Kill(_), _) | (_, Key::Esc | Key::Char('q')) => return KeyResult::Close(None),
             (Self::Move { entry, hosts, at }, Key::Enter | Key::Char('!')) => {
+                // Enter lets the agent finish its current turn before the move; `!` moves the session at once.
                 let (session, now) = (entry.session.clone(), *key != Key::Enter);
                 return KeyResult::Close(hosts.get(*at).map(|host| Effect::Move {
                     session,
@@ -75,18 +79,18 @@ impl Dialog {
     }
 }
 
-/// Returns the index that a movement key leads to from `at`, in a list of `positions` items. Returns `None` for any other key.
-pub(super) fn index_after_key(at: usize, key: &Key, page: usize, positions: usize) -> Option<usize> {
+/// Returns the index that a movement key leads to from `at`, in a list of `count` items. Returns `None` for any other key.
+pub(super) fn index_after_key(at: usize, key: &Key, page: usize, count: usize) -> Option<usize> {
     let to = match key {
         Key::Up | Key::Char('k') => at.saturating_sub(1),
         Key::Down | Key::Char('j') => at + 1,
         Key::PageUp => at.saturating_sub(page),
         Key::PageDown | Key::Char(' ') => at + page,
         Key::Home | Key::Char('g') => 0,
-        Key::End | Key::Char('G') => positions,
+        Key::End | Key::Char('G') => count,
         _ => return None,
     };
-    Some(to.min(positions.saturating_sub(1)))
+    Some(to.min(count.saturating_sub(1)))
 }
 
 /// Applies a key to a text field. Returns false, and leaves the field unchanged, if the text would exceed `bytes_max`.
@@ -184,9 +188,11 @@ pub(super) enum Phase {
     Loading,
     /// The full text has arrived, but has not been drawn yet.
     Loaded,
+    /// The question has been on the screen since this time.
     Shown {
         since_ms: i64,
     },
+    /// The answer is on its way to the cluster.
     Sending,
     /// The question no longer accepts an answer. The dialog stays open, because otherwise keys that were meant for it would act on the
     /// list.
@@ -203,6 +209,7 @@ pub(super) struct QuestionDialog {
     pub(super) chosen: Option<usize>,
     /// A free-text answer, while one is being typed.
     pub(super) typed: Option<String>,
+    /// An error or warning to show in the dialog; empty if there is none.
     pub(super) problem: String,
 }
 
@@ -229,6 +236,7 @@ impl QuestionDialog {
         }
     }
 
+    /// Whether the dialog accepts answer keys.
     pub(super) fn is_ready(&self, now_ms: i64) -> bool {
         matches!(self.phase, Phase::Shown { since_ms } if (now_ms - since_ms).abs() >= INPUT_DELAY_MS)
     }
@@ -268,6 +276,7 @@ impl QuestionDialog {
         KeyResult::Stay(None)
     }
 
+    /// Requests that the answer is sent. Either `choice` or the free `text` is set, and the other is empty.
     fn send(&mut self, choice: String, text: String) -> KeyResult {
         self.phase = Phase::Sending;
         KeyResult::Stay(Some(Effect::Answer { id: self.question.id.clone(), choice, text }))

@@ -19,6 +19,7 @@ use crate::{client, read, view};
 const LOG_LINES: u64 = 1000;
 const REOPEN_PAUSE: Duration = Duration::from_millis(500);
 
+/// Makes the call that `effect` requests. `feed` provides the client, and the channel to the dashboard.
 pub(super) async fn run(feed: Feed<'_>, effect: Effect) {
     let describe = |failure: Failure| failure.render_one_line();
     let message = match effect {
@@ -28,6 +29,7 @@ pub(super) async fn run(feed: Feed<'_>, effect: Effect) {
                 Content::Conversation => Box::pin(conversation(feed, &id)).await,
                 Content::Logs => Box::pin(logs(feed, pager, &id)).await,
             };
+            // The log is already in the pager, so its closing line is appended.
             let replaces = content != Content::Logs || text.is_err();
             Message::Text { pager, replaces, text: text.unwrap_or_else(|failure| failure.render()) }
         }
@@ -53,7 +55,8 @@ pub(super) async fn run(feed: Feed<'_>, effect: Effect) {
             )
         }
         Effect::ReadProjects => {
-            Message::Projects(Box::pin(read::projects(feed.app, feed.project, false)).await.map_err(describe))
+            let stale = false;
+            Message::Projects(Box::pin(read::projects(feed.app, feed.project, stale)).await.map_err(describe))
         }
         Effect::Launch(values) => Message::Launched(match Box::pin(launch_request(feed, *values)).await {
             Ok(request) => Box::pin(send_launch(feed, request)).await,
@@ -71,16 +74,17 @@ async fn explanation(feed: Feed<'_>, runner: &str) -> Result<String> {
 
 async fn conversation(feed: Feed<'_>, id: &str) -> Result<String> {
     let session = session::get(feed.app, id).await?;
-    let messages = content::read(feed.app, &session, false).await?.messages;
+    let (with_files, with_turns) = (false, true);
+    let messages = content::read(feed.app, &session, with_files).await?.messages;
     Ok(if messages.is_empty() {
         "nothing has been said".into()
     } else {
-        view::session::transcript(&messages, true)
+        view::session::transcript(&messages, with_turns)
     })
 }
 
-/// Streams a runner's log into the pager until the command ends, and returns the line that says so. After a lost connection it reads the
-/// last lines again.
+/// Streams a runner's log into the pager until the command ends, and returns a closing line for the pager. After a lost connection it
+/// reads the last lines again.
 async fn logs(feed: Feed<'_>, pager: u64, runner: &str) -> Result<String> {
     let client = feed.app.client()?;
     let request = ReadLogsRequest {
@@ -94,8 +98,10 @@ async fn logs(feed: Feed<'_>, pager: u64, runner: &str) -> Result<String> {
         let call = async |channel| client::terminal(channel).read_logs(request.clone()).await;
         let mut stream = client.open("read the log", resumed, call).await?;
         feed.send(Message::Text { pager, replaces: true, text: String::new() }).await;
-        let mut filter = LogFilter::new(false);
+        let keep_colour = false;
+        let mut filter = LogFilter::new(keep_colour);
         let status = loop {
+            // The filter removes escape sequences, which would act on the user's terminal.
             let mut safe = Vec::new();
             match stream.message().await {
                 Ok(Some(chunk)) => filter.push(&chunk.data, &mut safe),
@@ -142,7 +148,7 @@ async fn kill(feed: Feed<'_>, runner: String, name: &str) -> Result<String> {
 /// Builds the request that `stratavore launch --detach` would send for these values, and uploads the user's agent settings for it.
 async fn launch_request(feed: Feed<'_>, values: Launch) -> Result<LaunchRunnersRequest> {
     let mut args = chat::launch_args(&values.project, &[])?;
-    // The session gets a terminal with the program's own screen, so that the user can attach to it.
+    // The session gets a terminal with the agent program's own interface instead of a chat, so that the user can attach to it.
     (args.session.chat, args.no_tty) = (false, false);
     (args.session.agent, args.session.workspace) = (Some(values.program), values.workspace);
     args.command = values.command;
@@ -159,6 +165,7 @@ async fn send_launch(
     request: LaunchRunnersRequest,
 ) -> std::result::Result<Launched, LaunchFailure> {
     let (earlier_id, doing) = (request.request_id.parse().ok(), format!("launch in {}", request.project));
+    // The request is kept with the id under which it was sent, so that repeating it cannot launch a second session.
     let sent = RefCell::new(request);
     let call = async |channel, request_id| {
         sent.borrow_mut().request_id = request_id;

@@ -81,7 +81,8 @@ pub(crate) async fn run(app: &App, args: TopArgs) -> Result<ExitCode> {
         return Err(failure.next("stratavore watch -o json, or stratavore top -o table"));
     }
     // Report an unreachable cluster as an ordinary error, before the dashboard takes over the terminal.
-    status::get(app, true).await?;
+    let allow_stale = true;
+    status::get(app, allow_stale).await?;
     let project = args.project.or(args.only).unwrap_or_default();
     let (sender, updates) = mpsc::channel(UPDATE_QUEUE_CAPACITY);
     let feed = Feed { app, project: &project, sender: &sender };
@@ -95,12 +96,13 @@ pub(crate) async fn run(app: &App, args: TopArgs) -> Result<ExitCode> {
         needs_repaint: false,
     };
     tokio::select! {
-        ended = Box::pin(event_loop.run()) => ended,
+        outcome = Box::pin(event_loop.run()) => outcome,
         Err(failure) = Box::pin(feed.run()) => Err(failure),
     }
 }
 
 struct EventLoop<'a> {
+    /// Reads from the cluster, and sends what it reads to `updates`.
     feed: Feed<'a>,
     updates: Receiver<Message>,
     state: State,
@@ -115,6 +117,7 @@ struct EventLoop<'a> {
 }
 
 impl EventLoop<'_> {
+    /// Shows the dashboard until the user quits. When a key requests another command, runs that command and then returns to the dashboard.
     async fn run(&mut self) -> Result<ExitCode> {
         while let Some(words) = self.dashboard().await? {
             let Ok(Action::Command(command)) =
@@ -125,13 +128,13 @@ impl EventLoop<'_> {
             };
             // Keep reading the dashboard's streams. They share a connection with the command, and unread data would block it.
             let mut command = super::dispatch(self.feed.app, command).boxed_local();
-            let ended = loop {
+            let outcome = loop {
                 tokio::select! {
-                    ended = &mut command => break ended,
+                    outcome = &mut command => break outcome,
                     () = self.poll_background() => {}
                 }
             };
-            if let Err(failure) = ended {
+            if let Err(failure) = outcome {
                 self.state.update(Message::Done(Err(failure.render_one_line())));
             }
         }
@@ -165,9 +168,11 @@ impl EventLoop<'_> {
         let mut continued = signal(SignalKind::from_raw(Signal::CONT.as_raw()))?;
         let mut quit = signal(SignalKind::quit())?;
         let (mut screen, mut input, mut decoder) = (Screen::open()?, Input::open()?, Decoder::default());
+        // The times of the last draw, of the next draw, and of the last input.
         let (mut drawn_at, mut draw_at, mut typed_at) = (Instant::now(), Instant::now(), Instant::now());
         let mut polled_tab = None;
         loop {
+            // Replace the poller whenever the user has switched tabs.
             if polled_tab.replace(self.state.tab) != Some(self.state.tab) {
                 self.tab_poller = self.feed.poll_for_tab(self.state.tab).boxed_local();
             }

@@ -22,6 +22,7 @@ const SIDE_MAX: u16 = 1000;
 
 #[derive(Debug)]
 pub(super) struct Screen {
+    /// Switches the terminal to raw mode, and remembers the settings to restore.
     terminal: LentTerminal,
     /// We do not use ratatui's `Terminal`: it queries the cursor position, and would consume the user's keys while it reads the reply.
     backend: CrosstermBackend<BufWriter<File>>,
@@ -61,8 +62,9 @@ impl Screen {
 
     /// Lets `paint` fill a new frame, and writes the cells that differ from the previous frame.
     pub(super) fn draw(&mut self, paint: impl FnOnce(&mut Buffer)) -> io::Result<()> {
-        let side = |cells: u32| u16::try_from(cells).unwrap_or(SIDE_MAX).min(SIDE_MAX);
-        let (width, height) = raw::window_size().map_or((80, 24), |size| (side(size.cols), side(size.rows)));
+        let capped = |cells: u32| u16::try_from(cells).unwrap_or(SIDE_MAX).min(SIDE_MAX);
+        let (width, height) =
+            raw::window_size().map_or((80, 24), |size| (capped(size.cols), capped(size.rows)));
         let mut next = Buffer::empty(Rect::new(0, 0, width, height));
         paint(&mut next);
         if !self.has_colours {
@@ -83,6 +85,7 @@ impl Screen {
 
 impl Drop for Screen {
     fn drop(&mut self) {
+        // `alternate` says that the alternate screen is still on. During a panic, the hook has already left it.
         self.terminal
             .give_back(&TerminalState { alternate: !std::thread::panicking(), ..TerminalState::default() });
     }

@@ -2,9 +2,9 @@
 //! screen), the runner's output, and overlays that cover the last rows. It does no I/O.
 //!
 //! A terminal emulator, the mirror, keeps a copy of the runner's screen. If the user's window has the same size, the output is passed
-//! through, and the mirror is needed only to restore the rows under an overlay and to undo modes on detach. That is always so for the
-//! driver, the user who types, because the runner's terminal follows their window. For an observer with another window size, the visible
-//! part is painted from the mirror.
+//! through, and the mirror is needed only to restore the rows under an overlay and to undo modes on detach. The user who types is
+//! called the driver. The sizes always match for the driver, because the runner's terminal follows their window. For an observer with
+//! another window size, the visible part is painted from the mirror.
 
 use stratavore_screen::{DEFAULT_SIZE, ERASE, Position, Screen, Size};
 
@@ -21,7 +21,9 @@ const SCROLLED_BYTES_MAX: usize = 256 * 1024;
 #[derive(Debug)]
 pub(crate) struct Display {
     mirror: Screen,
+    /// Removes terminal queries, such as the one for the cursor position, from output that is passed through.
     filter: QueryFilter,
+    /// The size of the user's window, if it is known.
     window: Option<Size>,
     is_driver: bool,
     /// The first snapshot has been drawn.
@@ -38,6 +40,7 @@ pub(crate) struct Display {
     may_differ_from_mirror: bool,
     /// Queries for the terminal. They are held back while the output is in the middle of an escape sequence or a character.
     queries: Vec<u8>,
+    /// The bytes that wait for [`Self::take_output`].
     out: Vec<u8>,
 }
 
@@ -48,6 +51,7 @@ struct Viewport {
     corner: Position,
     /// Lines waiting to be written to the terminal's scrollback.
     scrolled: Vec<u8>,
+    /// Whether the terminal shows the current state of the mirror and the overlay.
     painted: bool,
 }
 
@@ -99,9 +103,9 @@ impl Display {
         if let Some(window) = window.filter(|_| is_driver) {
             self.mirror.resize(window);
         }
-        let was_painted = self.viewport.is_some();
+        let had_viewport = self.viewport.is_some();
         self.choose_mode(self.mirror.size());
-        if self.viewport.is_none() && (was_painted || (resized && self.covered)) {
+        if self.viewport.is_none() && (had_viewport || (resized && self.covered)) {
             self.redraw();
         }
     }
@@ -114,6 +118,7 @@ impl Display {
             return;
         }
         if self.viewport.is_none() {
+            // Painting begins, so undo the modes that the output has set while it was passed through.
             self.out.extend(self.mirror.undo());
             self.out.extend(raw::reset_modes());
             self.mirror.clear_scrollback();
@@ -144,7 +149,10 @@ impl Display {
     /// replaces the screen. The alternate screen has no scrollback, so it needs no mark.
     pub(crate) fn mark_gap(&mut self, text: &str) {
         if !self.mirror.is_alternate() {
-            let (row, away) = (self.mirror.cursor().row + 1, "\n".repeat(self.mirror.size().rows.into()));
+            let row = self.mirror.cursor().row + 1;
+            let away = "\n".repeat(self.mirror.size().rows.into());
+            // Reset origin mode, scroll region, character set and colours. Then erase everything below the cursor's row, write `text`
+            // in reverse video, and scroll it off the screen with the newlines in `away`.
             let line =
                 format!("\x1b[?6l\x1b[r\x1b(B\x0f\x1b[m\x1b[{row}H\n\x1b[J\x1b[7m {text} \x1b[m\r{away}");
             self.output(line.as_bytes());
@@ -250,11 +258,13 @@ impl Display {
         }
     }
 
+    /// Draws the whole screen again from the mirror.
     fn redraw(&mut self) {
         (self.filter, self.covered, self.may_differ_from_mirror) = (QueryFilter::default(), false, false);
         self.filter.push(&self.mirror.snapshot(), &mut self.out);
     }
 
+    /// Writes the lines that have scrolled off the runner's screen into the terminal's scrollback.
     fn write_scrolled(&mut self) {
         let lines = self.viewport.as_mut().map(|viewport| std::mem::take(&mut viewport.scrolled));
         if let Some(lines) = lines.filter(|lines| !lines.is_empty()) {

@@ -1,4 +1,5 @@
-//! Tests of `Display`. Its output is fed to a terminal emulator that stands in for the user's terminal.
+//! Tests of `Display`, which computes what `stratavore attach` writes to the user's terminal. Here a terminal emulator, `Screen`, stands in
+//! for that terminal.
 
 use super::*;
 
@@ -13,17 +14,20 @@ struct Attached {
 }
 
 impl Attached {
-    /// Attaches a window to a runner whose screen has the size `runner` and shows `printed`.
-    fn to(runner: Size, printed: &str, window: Size) -> Self {
+    /// Attaches a window to a runner whose screen shows `printed`. The terminal already shows one line, the shell's `$ at`.
+    fn to(runner_size: Size, printed: &str, window: Size) -> Self {
         let (mut runner_screen, mut terminal, mut display) =
-            (Screen::new(runner), Screen::new(window), Display::new());
+            (Screen::new(runner_size), Screen::new(window), Display::new());
         runner_screen.feed(printed.as_bytes());
         terminal.feed(b"$ at\r\n");
-        display.fit(Some(window), runner == window);
-        display.snapshot(&runner_screen.snapshot(), runner, &runner_screen.scrollback());
+        // The runner's screen follows the window of the driver, the user who types.
+        let is_driver = runner_size == window;
+        display.fit(Some(window), is_driver);
+        display.snapshot(&runner_screen.snapshot(), runner_size, &runner_screen.scrollback());
         Self { display, terminal }
     }
 
+    /// Writes all pending output to the terminal, and returns the rows that it then shows.
     fn rows(&mut self) -> Vec<String> {
         self.display.paint();
         self.terminal.feed(&self.display.take_output());
@@ -69,6 +73,7 @@ fn a_notice_stays_while_output_scrolls_and_leaves_no_trace() {
     assert_eq!(attached.scrollback(), "$ at\r\n1\r\n2\r\n");
 }
 
+/// A gap is output of the runner that was skipped.
 #[test]
 fn a_gap_is_marked_after_the_last_line_that_was_shown() {
     for window in [size(3, 9), size(5, 20)] {
@@ -79,6 +84,7 @@ fn a_gap_is_marked_after_the_last_line_that_was_shown() {
     }
 }
 
+/// A query is a question to the terminal. Here it arrives between the two bytes of a UTF-8 character.
 #[test]
 fn a_query_waits_for_the_end_of_a_character() {
     let mut attached = Attached::to(size(2, 9), "", size(2, 9));

@@ -81,7 +81,7 @@ fn an_exit_has_a_code_or_a_signal() {
 fn a_restart_policy_is_shown_with_the_next_restart() {
     let mut runner = running_runner();
     let exit = v1::Exit { code: Some(7), reason: "exited".to_owned(), ..Default::default() };
-    let last = v1::LastStart {
+    let last_start = v1::LastStart {
         epoch: Some(v1::Epoch { incarnation: 1, index: 9 }),
         host: "alpha".to_owned(),
         exit: Some(exit.clone()),
@@ -89,7 +89,7 @@ fn a_restart_policy_is_shown_with_the_next_restart() {
     runner.state = RunnerState::Pending.into();
     runner.spec.as_mut().unwrap().restart = v1::RestartPolicy::OnFailure.into();
     (runner.restarts, runner.restart_attempts, runner.restart_limit) = (2, 2, 3);
-    (runner.not_before_unix_ms, runner.last_start) = (1_700_000_004_000, Some(last));
+    (runner.not_before_unix_ms, runner.last_start) = (1_700_000_004_000, Some(last_start));
     assert_eq!(reason_column(&runner), "exited with 7; restart 2 of 3 in 0s");
     let json = compact(&RunnerJson::from(&runner));
     assert!(
@@ -117,13 +117,14 @@ fn commands_are_shown_as_typed() {
 #[test]
 fn the_time_until_a_disconnected_runner_stops_is_shown() {
     let mut runner = running_runner();
-    let asked = v1::OnDisconnect::Stop.into();
-    (runner.on_disconnect, runner.hold_ms) = (asked, 90_000);
+    let stop = v1::OnDisconnect::Stop.into();
+    (runner.on_disconnect, runner.hold_ms) = (stop, 90_000);
     assert!(compact(&RunnerJson::from(&runner)).contains(r#""on_disconnect":"stop","hold_ms":90000,"#));
     let text = |runner: &v1::Runner| anstream::adapter::strip_str(&detail(runner)).to_string();
     assert!(text(&runner).contains("stop after 1m 30s without contact"), "{}", text(&runner));
+    // The launch asked for `stop`, but `keep` is in force, because the host cannot guarantee the stop (it cannot "fence").
     runner.on_disconnect = v1::OnDisconnect::Keep.into();
-    runner.spec.as_mut().unwrap().on_disconnect = asked;
+    runner.spec.as_mut().unwrap().on_disconnect = stop;
     assert!(text(&runner).contains("its host cannot fence"), "{}", text(&runner));
     assert!(compact(&RunnerJson::from(&runner)).contains(r#""on_disconnect":"keep","hold_ms":null,"#));
 }

@@ -1,6 +1,6 @@
-//! Sends notifications to a topic of ntfy, a push notification service, and receives answers from it. Each button carries a ticket, a
-//! signed token that names a question and a choice. Pressing the button publishes the ticket to the reply topic `TOPIC-answers`, to which
-//! the leader subscribes.
+//! Sends notifications to a topic of ntfy, a push notification service, and receives answers from it. When an AI agent asks a question,
+//! the notification has a button for each choice. Each button carries a ticket, a signed token that names the question and the choice.
+//! Pressing the button publishes the ticket to the reply topic `TOPIC-answers`, to which the leader subscribes.
 
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ const REPLY_SUFFIX: &str = "-answers";
 const TOPIC_MAX: usize = 64 - REPLY_SUFFIX.len();
 /// The shortest topic name that counts as secret. On a server without logins, anyone who guesses the name can press the buttons.
 pub(in crate::notify) const SECRET_TOPIC_MIN: usize = 24;
+/// The most buttons in a notification. ntfy calls them actions.
 const ACTIONS_MAX: usize = 3;
 const LINE_BYTES_MAX: usize = 64 * 1024;
 /// The pause after each received line. Anybody may write to a reply topic, and a flood must not keep the leader busy.
@@ -46,6 +47,7 @@ fn with_topic(url: &Url, name: &str) -> Url {
     other
 }
 
+/// Checks the form of a topic's URL and of an access token. The token may be empty.
 pub(in crate::notify) fn check(url: &Url, token: &str) -> Result<(), Rejected> {
     let is_word = |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
     // The URL goes into the buttons, so it must hold no login.
@@ -66,6 +68,7 @@ pub(in crate::notify) fn check(url: &Url, token: &str) -> Result<(), Rejected> {
     Ok(())
 }
 
+/// Whether a stranger could find the topic: it has a short name and no access token.
 pub(in crate::notify) fn is_guessable(to: &Destination) -> bool {
     super::token(to).is_empty() && super::url(to).is_ok_and(|url| topic(&url).len() < SECRET_TOPIC_MIN)
 }
@@ -86,12 +89,13 @@ async fn publish(client: &Client, to: &Destination, mut body: Value) -> Result<(
 
 pub(super) async fn send(client: &Client, to: &Destination, message: &Message) -> Result<(), ServiceError> {
     let url = super::url(to)?;
-    let replies = with_topic(&url, &format!("{}{REPLY_SUFFIX}", topic(&url)));
+    let reply_url = with_topic(&url, &format!("{}{REPLY_SUFFIX}", topic(&url)));
     let mut actions: Vec<_> = (message.buttons.iter())
         .map(|button| {
-            json!({"action": "http", "label": button.label, "url": replies.as_str(), "body": button.ticket, "clear": true})
+            json!({"action": "http", "label": button.label, "url": reply_url.as_str(), "body": button.ticket, "clear": true})
         })
         .collect();
+    // The link gets a button of its own, unless the choices fill all places exactly. If there are too many choices, it displaces one.
     if let Some(link) = message.link.as_ref().filter(|_| actions.len() != ACTIONS_MAX) {
         actions.truncate(ACTIONS_MAX - 1);
         actions.push(json!({"action": "view", "label": "Open", "url": link}));
@@ -100,6 +104,7 @@ pub(super) async fn send(client: &Client, to: &Destination, message: &Message) -
     let body = json!({
         "title": message.title,
         "message": message.text(),
+        // ntfy counts priorities from 1.
         "priority": message.priority as u8 + 1,
         "tags": [message.tag],
         "click": message.link.as_deref().unwrap_or_default(),
@@ -120,6 +125,7 @@ pub(in crate::notify) async fn listen(
         .get(with_topic(&url, &format!("{}{REPLY_SUFFIX}/json", topic(&url))))
         .query(&[("since", since)]);
     let mut response = http::call(authorized(request, to)).await?;
+    // Record that receiving works: there is no new message id, and the failure text is empty.
     listener.record_status(&channel.id, None, "").await;
     let mut unread = Vec::new();
     while let Some(chunk) = response.chunk().await? {
@@ -156,6 +162,7 @@ async fn handle_press(
     // success is silent.
     let body = json!({"message": outcome.to_string(), "priority": if outcome.is_answered() { 1 } else { 3 }});
     publish(listener.notifier.client()?, &channel.destination, body).await.ok();
+    // Record the message id, so that the next subscription begins after it.
     listener.record_status(&channel.id, Some(line.id), "").await;
     Ok(())
 }

@@ -26,10 +26,12 @@ use crate::types::{Command, LogEntry, LogId, Response, StoredMembership};
 #[derive(Default)]
 struct ApplyResult {
     changes: Changes,
+    /// The log index of each entry, in the order of `responses`.
     indexes: Vec<u64>,
     responses: Vec<Response>,
+    /// The new Raft membership, if an entry has changed it.
     membership: Option<StoredMembership>,
-    /// The digests at those indexes for which every node records one.
+    /// Every node records its digest at certain log indexes. These are the ones that the entries have passed, each with its digest.
     recorded: Vec<(u64, [u8; 32])>,
     /// The image's new position and its digest; none when there was no entry.
     position: Option<(LogId, [u8; 32])>,
@@ -53,6 +55,7 @@ impl StateStore {
         let Some((applied, digest)) = position else { return Ok(()) };
         Counters::add(&self.inner.counters.applied_entries, responses.len() as u64);
         Counters::add(&self.inner.counters.apply_batches, 1);
+        // Callers may also wait for a reply by its log index. The replies are copied for them only if there is such a caller.
         let kept = indexes.into_iter().zip(&responses).filter(|_| self.inner.replies.wanted());
         let kept: Vec<_> =
             kept.filter_map(|(index, response)| Some((index, response.reply.clone()?))).collect();
@@ -179,12 +182,12 @@ fn persist(
     changes: &Changes,
 ) -> io::Result<()> {
     let db = store.db()?;
-    let rows = family(db, ROWS)?;
+    let rows_family = family(db, ROWS)?;
     let mut batch = WriteBatch::default();
     for (key, row) in changes.row_refs() {
         match row {
-            Some(row) => batch.put_cf(rows, row_key(key), encode_row(row)),
-            None => batch.delete_cf(rows, row_key(key)),
+            Some(row) => batch.put_cf(rows_family, row_key(key), encode_row(row)),
+            None => batch.delete_cf(rows_family, row_key(key)),
         }
     }
     events::write(db, &mut batch, changes)?;
@@ -193,6 +196,7 @@ fn persist(
     if let Some(membership) = membership {
         put_membership(db, &mut batch, membership)?;
     }
+    // `sync_point::reached` is a hook for crash tests, and does nothing otherwise.
     sync_point::reached();
     // This write is not synced. If a power loss discards it, the entries are applied again from the Raft log.
     db.write(batch).map_err(to_io)?;
