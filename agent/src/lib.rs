@@ -1,9 +1,9 @@
-//! The agent, `stratavore-agent`. One runs on each host, and starts and stops runners as the cluster requests. It depends on the wire
-//! protocol (`proto`) and knows nothing of the replicated state.
+//! The agent, `stratavore-agent`. One runs on each host, and starts and stops runners as the cluster requests. A runner is one
+//! command on a host. The agent depends on the wire protocol (`proto`) and knows nothing of the replicated state.
 //!
 //! It has three main parts. A [`shim`] is a process that owns one runner's terminal and outlives the agent. [`runner`] starts shims,
-//! reconnects to them and sends them requests. [`supervisor`] decides what to start and stop, without any I/O. [`sessions`] manages the
-//! files of coding-agent sessions, and the other modules connect these parts to the disk and the network.
+//! reconnects to them and sends them requests. [`supervisor`] decides what to start and stop, without any I/O. The other modules
+//! connect these three parts to the disk and the network, and [`sessions`] manages the files of coding-agent sessions.
 
 mod account;
 mod adopt;

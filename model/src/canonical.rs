@@ -8,7 +8,8 @@
 use aws_lc_rs::digest::{Context, SHA256};
 use serde::ser::{self, Serialize};
 
-/// The first canonical byte. Changing any record's fields or this encoding requires a new version (rule P22).
+/// The format's version, which is the first byte of every encoding. Changing any record's fields or this encoding requires a new version
+/// (rule P22).
 pub const VERSION: u8 = 1;
 
 /// The canonical bytes of a value.
@@ -24,8 +25,8 @@ pub fn bytes(value: &impl Serialize) -> Vec<u8> {
 
 /// For `skip_serializing_if`: a field that a later version added is left out while it has its default value, so that the hashes of older
 /// rows stay the same.
-pub(crate) fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
-    *number == T::default()
+pub(crate) fn is_zero<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 /// SHA-256 over the canonical bytes.
@@ -60,13 +61,13 @@ impl ser::Error for NotCanonical {
 }
 
 impl Encoder<'_> {
-    fn length(&mut self, length: usize) {
+    fn write_length(&mut self, length: usize) {
         self.out.extend_from_slice(&(length as u64).to_le_bytes());
     }
 
-    fn known_length(&mut self, length: Option<usize>) -> Result<(), NotCanonical> {
+    fn write_known_length(&mut self, length: Option<usize>) -> Result<(), NotCanonical> {
         let length = length.ok_or_else(|| NotCanonical("a sequence of unknown length".into()))?;
-        self.length(length);
+        self.write_length(length);
         Ok(())
     }
 }
@@ -122,7 +123,7 @@ impl ser::Serializer for &mut Encoder<'_> {
     }
 
     fn serialize_bytes(self, value: &[u8]) -> Result<(), NotCanonical> {
-        self.length(value.len());
+        self.write_length(value.len());
         self.out.extend_from_slice(value);
         Ok(())
     }
@@ -173,7 +174,7 @@ impl ser::Serializer for &mut Encoder<'_> {
     }
 
     fn serialize_seq(self, length: Option<usize>) -> Result<Self, NotCanonical> {
-        self.known_length(length)?;
+        self.write_known_length(length)?;
         Ok(self)
     }
 
@@ -197,7 +198,7 @@ impl ser::Serializer for &mut Encoder<'_> {
     }
 
     fn serialize_map(self, length: Option<usize>) -> Result<Self, NotCanonical> {
-        self.known_length(length)?;
+        self.write_known_length(length)?;
         Ok(self)
     }
 
@@ -217,6 +218,7 @@ impl ser::Serializer for &mut Encoder<'_> {
     }
 }
 
+/// Implements the serde traits for values with unnamed parts, which are written one after the other.
 macro_rules! compound {
     ($($trait:ident :: $method:ident,)*) => {
         $(impl ser::$trait for &mut Encoder<'_> {
@@ -241,6 +243,7 @@ compound! {
     SerializeTupleVariant::serialize_field,
 }
 
+/// Implements the serde traits for values with named fields. The names are left out.
 macro_rules! compound_named {
     ($($trait:ident,)*) => {
         $(impl ser::$trait for &mut Encoder<'_> {

@@ -1,12 +1,15 @@
 //! Checks the invariants that must hold in every state, whatever entries led to it. Tests and the simulation call these checks; they read
 //! the whole state, so they are slow.
 //!
-//! An epoch is one start of a runner. An ended runner is settled once it is proven that none of its processes is left. A project may have
-//! only so many runners at once; a runner that counts towards that limit is `admitted` and holds a quota place. A fence is the leader's
-//! declaration that runners on a silent host are dead, so that they may start elsewhere; it is said to cover those runners. A runner's hold
-//! is how long it may keep running while its host has no contact with the leader. A host epoch is the period from a host's admission until
-//! it reboots or is fenced. A recovery is a restore from a backup or a forced recovery of a lost quorum; both can lose the newest log
-//! entries. A host has listed once it has sent the full list of its runners, which it does on connecting.
+//! The checks use these terms:
+//! - An *epoch* is one start of a runner.
+//! - An ended runner is *settled* once it is proven that none of its processes is left.
+//! - A project may have only so many runners at once. A runner that counts towards that limit is *admitted*, and holds a *quota place*.
+//! - A *fence* is the leader's declaration that runners on a silent host are dead, so that they may start elsewhere. It *covers* them.
+//! - A runner's *hold* is how long it may keep running while its host has no contact with the leader.
+//! - A *host epoch* is the period from a host's admission until it reboots or is fenced.
+//! - A *recovery* is a restore from a backup or a forced recovery of a lost quorum. Both can lose the newest log entries.
+//! - A host has *listed* once it has sent the full list of its runners, which it does on connecting.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -46,6 +49,7 @@ pub fn check(state: &State) -> Vec<Violation> {
     host_rows_are_consistent(state, &mut found);
     covered_epochs_are_over(state, &mut found);
     nodes_support_the_cluster_version(state, &mut found);
+    // An agent program's question to a person must not stay pending after the epoch that asked it.
     let outlived = state.pending_questions().filter(|question| !question.is_epoch_live(state));
     found.extend(outlived.map(|question| Violation(format!("question {} outlives its epoch", question.id))));
     found
@@ -91,15 +95,17 @@ fn runner_rows_are_consistent(state: &State, found: &mut Vec<Violation>) {
     }
 }
 
+/// For each rule, whether the runner obeys it, and the text that describes a violation.
 fn runner_rules(state: &State, runner: &RunnerRecord) -> [(bool, &'static str); 17] {
     let (placed, ended) = (runner.state.is_placed(), runner.state.is_ended());
     let pending = runner.state == RunnerState::Pending;
     let host = runner.host.and_then(|host| state.host(host));
     let on_host = host.is_some();
-    let waits = runner.retry.as_ref().is_some_and(|retry| retry.not_before > Millis(0));
+    let has_delay = runner.retry.as_ref().is_some_and(|retry| retry.not_before > Millis(0));
     let is_version_6 = state.is_at(VERSION_6);
     // The runner has ended, and restarts once no process of its last start is left.
     let awaits_settling = is_version_6 && ended && !runner.settled && runner.restart_wanted;
+    // A placement sets the policy for lost contact and the hold. These are their values without a placement.
     let unplaced = runner.on_disconnect == OnDisconnect::Keep && runner.hold_ms == 0;
     [
         (state.project(&runner.project).is_some(), "has no project"),
@@ -127,7 +133,7 @@ fn runner_rules(state: &State, runner: &RunnerRecord) -> [(bool, &'static str); 
                 || (is_version_6 && runner.retry.is_some()),
             "has half a restart policy",
         ),
-        (pending || !waits || awaits_settling, "waits for a restart and is not pending"),
+        (pending || !has_delay || awaits_settling, "waits for a restart and is not pending"),
         (
             !runner.restart_wanted || (placed && runner.want != Want::Run) || awaits_settling,
             "waits for a restart unasked",
@@ -149,15 +155,17 @@ fn host_rows_are_consistent(state: &State, found: &mut Vec<Violation>) {
     }
 }
 
+/// For each rule, whether the host obeys it, and the text that describes a violation.
 fn host_rules(state: &State, host: &HostRecord) -> [(bool, &'static str); 6] {
-    let holds = host.host_epoch.is_some();
+    let has_epoch = host.host_epoch.is_some();
     let removed = host.state == HostState::Removed;
+    // Only a cluster's only host may have an unbounded lease, under which its runners have no deadline.
     let alone = state.hosts_present() == 1;
     [
-        (host.fenced.is_none() || !holds, "holds a host epoch beside one that has ended"),
-        (host.covered.is_empty() || !holds, "holds a host epoch, and what was covered is not shown dead"),
-        (!removed || !holds, "is removed and holds a host epoch"),
-        (!host.unlisted || !holds, "holds a host epoch and has not listed"),
+        (host.fenced.is_none() || !has_epoch, "holds a host epoch beside one that has ended"),
+        (host.covered.is_empty() || !has_epoch, "holds a host epoch, and what was covered is not shown dead"),
+        (!removed || !has_epoch, "is removed and holds a host epoch"),
+        (!host.unlisted || !has_epoch, "holds a host epoch and has not listed"),
         (!host.draining || host.cordoned, "is emptied and takes new runners"),
         (removed || alone || host.lease.bound != LeaseBound::Unbounded, "is unbounded beside others"),
     ]
@@ -168,7 +176,7 @@ fn covered_epochs_are_over(state: &State, found: &mut Vec<Violation>) {
     for host in state.hosts() {
         for (id, epoch) in &host.covered {
             let runner = state.runner(*id).filter(|runner| runner.is_live());
-            if runner.is_some_and(|runner| runner.epoch.is_some_and(|present| present <= *epoch)) {
+            if runner.is_some_and(|runner| runner.epoch.is_some_and(|current| current <= *epoch)) {
                 found.push(Violation(format!("runner {id} lives under {epoch}, which a fence covered")));
             }
         }
@@ -200,8 +208,8 @@ pub fn check_step(before: &State, after: &State, events: &[Arc<RecordedEvent>]) 
         let listed =
             |e: &&Arc<RecordedEvent>| e.kind == EventKind::RunnerRecovered && e.runner == Some(old.id);
         let adopted = events.iter().filter(listed).filter_map(|event| event.epoch).max();
-        let present = old.epoch.max(adopted);
-        if new.epoch == present {
+        let latest = old.epoch.max(adopted);
+        if new.epoch == latest {
             continue;
         }
         // A recovery queues a starting runner again, as if its start request had never been sent (rule P30).
@@ -213,13 +221,14 @@ pub fn check_step(before: &State, after: &State, events: &[Arc<RecordedEvent>]) 
         if unsent && new.epoch > old.epoch && has_event(&[EventKind::RunnerPlaced], old.id, new.epoch) {
             continue;
         }
-        let ended = has_event(&[EventKind::RunnerStopped, EventKind::RunnerFailed], old.id, present);
+        let ended = has_event(&[EventKind::RunnerStopped, EventKind::RunnerFailed], old.id, latest);
         // An epoch may end with processes left. Once the host reports them gone, the runner may restart without a second end event.
         let proven = !old.settled && new.restarts > old.restarts && old.retry.is_some();
         if !((old.is_live() && ended) || (!old.is_live() && proven)) || new.epoch.is_some() {
             found.push(Violation(format!("runner {} left {:?} without its end: {new:?}", old.id, old.epoch)));
         }
         let fenced = has_event(&[EventKind::RunnerFenced], old.id, old.epoch);
+        // A runner with the policy `Keep` runs on without contact, so it must never be fenced.
         let kept = crate::query::effective_policy(before, old) == OnDisconnect::Keep;
         if fenced && kept {
             found.push(Violation(format!("runner {} was fenced and is to be kept", old.id)));
@@ -284,6 +293,7 @@ fn keys_belong_to_someone(state: &State, found: &mut Vec<Violation>) {
     }
 }
 
+/// Checks that each used join token has admitted exactly one key, and every other token none.
 fn tokens_admit_one_key(state: &State, found: &mut Vec<Violation>) {
     let mut admitted = BTreeSet::new();
     for key in state.keys() {
@@ -301,6 +311,8 @@ fn tokens_admit_one_key(state: &State, found: &mut Vec<Violation>) {
     }
 }
 
+/// Checks the segments (consecutive parts) of the event log: none is empty, they are in order, and each continues the audit chain,
+/// in which every event is hashed together with the one before.
 fn events_are_counted_in_order(state: &State, found: &mut Vec<Violation>) {
     let mut last = None;
     for segment in state.segments() {
@@ -350,7 +362,7 @@ mod tests {
         violations.join("\n")
     }
 
-    /// The rows of a state, with one host's or runner's row modified by `change`.
+    /// The rows of a state, after `change` was applied to each of them.
     fn rows_changed_by(state: &State, change: impl Fn(&mut Row)) -> Vec<Row> {
         let mut rows: Vec<_> = state.rows().collect();
         rows.iter_mut().for_each(change);
@@ -412,13 +424,13 @@ mod tests {
         let (a, _) = lab.two_hosts(4);
         let (runner, _) = lab.placed(a, OnDisconnect::Keep, true);
         let before = lab.state.clone();
-        let left = |row: &mut Row| {
+        let raise_epoch = |row: &mut Row| {
             if let Row::Runner(record) = row {
                 let record = Arc::make_mut(record);
                 record.epoch = record.epoch.map(|epoch| Epoch { index: epoch.index + 1, ..epoch });
             }
         };
-        let after = State::from_rows(rows_changed_by(&before, left));
+        let after = State::from_rows(rows_changed_by(&before, raise_epoch));
         let violations = check_step(&before, &after, &[]);
         assert!(violations.len() == 1 && violations[0].0.contains("without its end"), "{violations:?}");
         let gone = State::from_rows(before.rows().filter(|row| !matches!(row, Row::Runner(_))));

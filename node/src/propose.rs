@@ -11,8 +11,8 @@ use crate::convert::id;
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Proposes `entry` until its outcome is known. A retry may commit the entry twice, so it must be idempotent:
-/// it has a request id (rule P25 in docs/protocol.md), or it is a report about a runner. Dropping the future
-/// stops the retries.
+/// either it has a request id, by which the cluster recognises a repetition (rule P25 in docs/protocol.md), or
+/// it is a host's report about a runner. Dropping the future stops the retries.
 ///
 /// # Errors
 /// A permanent error, or the last error when `max_wait` is over.
@@ -32,6 +32,7 @@ pub(crate) async fn until_committed(
         }
         tracing::debug!(%error, command = entry.command.name(), "proposed again");
         tokio::time::sleep(RETRY_PAUSE).await;
+        // The entry carries the wall time of its proposal.
         entry.at = id::now();
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 pub const LATENCY_BUCKETS_US: [u64; 14] =
     [100, 200, 400, 600, 1_000, 2_000, 4_000, 8_000, 16_000, 50_000, 100_000, 500_000, 1_000_000, 5_000_000];
 
+/// A histogram of durations. Each observation is counted only in the first bucket that it fits.
 #[derive(Debug, Default)]
 pub(crate) struct Latency {
     buckets: [AtomicU64; LATENCY_BUCKETS_US.len()],
@@ -25,10 +26,10 @@ impl Latency {
     }
 
     fn snapshot(&self) -> LatencySnapshot {
-        let mut below = 0;
+        let mut cumulative = 0;
         let buckets = std::array::from_fn(|bucket| {
-            below += self.buckets[bucket].load(Ordering::Relaxed);
-            below
+            cumulative += self.buckets[bucket].load(Ordering::Relaxed);
+            cumulative
         });
         LatencySnapshot {
             buckets,
@@ -48,12 +49,14 @@ pub struct LatencySnapshot {
     pub sum_us: u64,
 }
 
+/// The live counters behind [`RaftMetrics`].
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     /// From the call of `propose` to the reply.
     pub(crate) commit: Latency,
     /// The duration of one sync of the log.
     pub(crate) sync: Latency,
+    /// See [`RaftMetrics::synced_writes`].
     pub(crate) synced_jobs: AtomicU64,
     pub(crate) applied_entries: AtomicU64,
     pub(crate) apply_batches: AtomicU64,
@@ -70,6 +73,7 @@ impl Counters {
         counter.load(Ordering::Relaxed)
     }
 
+    /// The commit latency and the sync latency, in that order.
     pub(crate) fn latencies(&self) -> (LatencySnapshot, LatencySnapshot) {
         (self.commit.snapshot(), self.sync.snapshot())
     }
@@ -107,6 +111,7 @@ pub struct RaftMetrics {
     pub leader: Option<stratavore_model::NodeId>,
     /// Index of the last entry in the log; 0 when empty.
     pub last_log: u64,
+    /// Index of the last entry that is known to be committed.
     pub committed: u64,
     pub last_applied: u64,
     /// Index of the newest snapshot; 0 when there is none.
@@ -120,6 +125,7 @@ pub struct RaftMetrics {
     /// The number of appends, votes and truncations that were synced. It exceeds the number of syncs when several writes share one.
     pub synced_writes: u64,
     pub applied_entries: u64,
+    /// The number of groups in which the entries were applied.
     pub apply_batches: u64,
     /// Commands that panicked while being applied, and were refused with `internal_error` (rule P23 in docs/protocol.md). Any value above
     /// 0 raises an alarm.

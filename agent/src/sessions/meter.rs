@@ -1,8 +1,8 @@
 //! Reports to the cluster what the sessions of this host have spent on model requests, and fetches how much they may spend.
 //!
-//! The host's model proxy, a separate process, counts the requests of each runner in that runner's route (a directory of files).
-//! This file sends the counts to a node, and writes the answer back: prices and grants, which are the parts of budgets that the
-//! proxy may spend without asking. See rules S9 and S10 in docs/protocol.md.
+//! Model requests go through the host's model proxy, a separate process. The proxy counts each runner's requests in a directory,
+//! the runner's *route*. This file sends the counts to a node, and writes the prices and grants from the answer back for the proxy.
+//! A *grant* is a part of a budget that the proxy may spend without asking. See rules S9 and S10 in docs/protocol.md.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,6 +26,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A report states how long ago things happened, so one that has waited this long for a connection is built again.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// A batch of reports is complete once it has this size.
 const BATCH_BYTES: usize = 64 * 1024;
 /// The time at which a rate limit ends is only updated if it has moved by this much, because each update is an entry in the Raft
 /// log.
@@ -35,10 +36,11 @@ const UNTIL_JITTER_MS: u64 = 2000;
 pub(super) struct Meter {
     /// The model proxy's directory.
     pub(super) dir: Dir,
-    /// Locked on blocking threads only.
+    /// The builder of each runner's reports, by runner. Locked on blocking threads only.
     reporters: Mutex<BTreeMap<String, Reporter>>,
     /// The callers of [`Meter::flush`] that wait for the next report. There is at most one for each running session.
     flushes: Mutex<Vec<oneshot::Sender<()>>>,
+    /// Makes [`run`] send the next report at once.
     pub(super) wake: Notify,
 }
 
@@ -50,6 +52,7 @@ impl Meter {
     /// Returns when the cluster knows what the runner has spent so far, and the proxy knows what it may spend.
     pub(super) async fn flush(&self, runner: &str) {
         if self.dir.route(runner).is_some_and(|route| route.is_metered()) {
+            // `run` signals the end of the report by dropping `done`.
             let (done, flushed) = oneshot::channel();
             locked(&self.flushes).push(done);
             self.wake.notify_one();
@@ -72,7 +75,7 @@ impl Meter {
 
     /// If the proxy holds back a request of this runner, returns the activity, detail and end time to show for the session. The
     /// activity is "parked" if a budget is used up, and "throttled" at a rate limit. The program itself only reports that it is
-    /// working.
+    /// working. `shown_until_ms` is the end time that is shown so far.
     pub(super) fn proxy_wait(
         &self,
         runner: &str,
@@ -82,6 +85,7 @@ impl Meter {
         if waiting.until_ms == 0 {
             return (!waiting.parked.is_empty()).then_some(("parked", waiting.parked, 0));
         }
+        // The proxy counts time from the boot. Convert that to Unix time.
         let until = now_ms().saturating_add(waiting.until_ms).saturating_sub(boottime_ms());
         Some((
             "throttled",
@@ -90,6 +94,7 @@ impl Meter {
         ))
     }
 
+    /// Passes a node's answer on to the proxy. `answer.terms` says what each of `runners` may spend, in the same order.
     fn accept(&self, runners: &[String], answer: UsageAnswer) -> Result<(), Error> {
         answer.prices.map_or(Ok(()), |prices| self.dir.set_prices(&prices))?;
         for (runner, terms) in runners.iter().zip(answer.terms) {
@@ -117,10 +122,12 @@ pub(super) async fn run(sessions: Arc<Sessions>) {
         if !matches!(outcome, Err(Error::Transient(_))) {
             flushes.clear();
         }
+        // No route exists, so there is nothing to report.
         if matches!(outcome, Ok(false)) {
             meter.wake.notified().await;
             continue;
         }
+        // Wait until the next report is due, or until a request has begun to wait (is urgent).
         let began = Instant::now();
         while timeout(POLL_INTERVAL, meter.wake.notified()).await.is_err()
             && began.elapsed() < REPORT_INTERVAL
@@ -139,9 +146,11 @@ pub(super) async fn run(sessions: Arc<Sessions>) {
 /// Sends the reports once, and applies the answers. Returns whether any route exists.
 async fn report_once(sessions: &Arc<Sessions>) -> Result<bool, Error> {
     let cloned = Arc::clone(sessions);
-    let (batches, unmetered) =
+    // An unmetered route is one whose usage is not counted.
+    let (batches, has_unmetered) =
         blocking(move || Ok((batches(&cloned), proxy::remove_ended_routes(&cloned.meter.dir)))).await?;
-    let (gateway, has_routes) = (sessions.gateway("", 0), unmetered || !batches.is_empty());
+    // The gateway makes calls to a node. The empty session and the epoch 0 mean that they concern the whole host.
+    let (gateway, has_routes) = (sessions.gateway("", 0), has_unmetered || !batches.is_empty());
     for (runners, reports) in batches {
         let answer = timeout(CALL_TIMEOUT, gateway.call_once(Call::Usage(reports))).await;
         let (answer, cloned) =
@@ -172,6 +181,7 @@ fn batches(sessions: &Sessions) -> Vec<(Vec<String>, UsageReports)> {
             ));
             bytes = 0;
         }
+        // `ports` has an entry for every session run that has not finished.
         let has_ended = !locked(&sessions.ports).contains_key(&runner);
         let report = reporter
             .report(has_ended)

@@ -1,5 +1,6 @@
-//! Prepares one run of a session before its program starts: brings the conversation, the user's settings and the work tree to this
-//! host. If the agent is killed meanwhile, the next agent starts over, so each step must cope with having been done already.
+//! Prepares one run of a session before its program, such as Claude Code, starts: brings the conversation, the user's settings and
+//! the work tree to this host. If the host's agent is killed meanwhile, the next agent starts over, so each step must cope with
+//! having been done already. A run is identified by its epoch. A turn is one message with all that the program does about it.
 //!
 //! The conversation comes from the journals (append-only logs) of the session's earlier runs, and the tree from a checkpoint (a
 //! snapshot). The store on the nodes has both. The result is recorded in the run's plan, which the runner reads.
@@ -20,6 +21,7 @@ use super::{Error, Gateway, RunPlan, SessionDir, SessionRun, Sessions, blocking,
 /// How long the previous host may take to store the end of its run, as long as that host is reachable.
 const PREVIOUS_HOST_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+// The parts of the message that tells the program to continue an interrupted turn.
 const MOVED: &str = "Continue. The session was moved to another machine.";
 const INTERRUPTED: &str = "Continue. The session was interrupted and has been started again.";
 const LACK_OF_MEMORY: &str = " It was stopped because its machine ran short of memory.";
@@ -27,6 +29,7 @@ const LACK_OF_MEMORY: &str = " It was stopped because its machine ran short of m
 struct Preparation<'a> {
     sessions: &'a Arc<Sessions>,
     session_dir: &'a SessionDir,
+    /// Makes this run's calls to a node. Its `status_writer` writes to the runner's terminal.
     gateway: &'a Gateway,
     plan: RunPlan,
     /// The records to append to the new journal.
@@ -56,6 +59,7 @@ pub(super) async fn prepare(
     preparation.choose_first_message(&journal, is_same_tree);
     let Preparation { plan, records, .. } = preparation;
     let session_run = SessionRun::load_with(sessions, session_dir, gateway.clone(), plan.clone()).await?;
+    // `journal.last` is the newest checkpoint.
     let has_checkpoint =
         session_run.journal(|_, journal| journal.append(records).map(|()| journal.last.is_some())).await?;
     if !has_checkpoint && let Err(error) = session_run.checkpoint(Why::Start).await {
@@ -63,7 +67,9 @@ pub(super) async fn prepare(
             .status_writer
             .write_line(&format!("the files are not stored, so they exist on this host only: {error}"));
     }
-    session_run.journal(|session_run, _| session_run.estimate(true)).await?;
+    // Report the tokens that the transcripts already hold, and wait until the model proxy knows what the session may spend.
+    let force = true;
+    session_run.journal(move |session_run, _| session_run.estimate(force)).await?;
     gateway
         .cancellation
         .run_until_cancelled(sessions.meter.flush(&plan.runner))
@@ -83,7 +89,8 @@ impl Preparation<'_> {
     /// them.
     async fn fetch_conversation(&mut self) -> Result<Journal, Error> {
         let began = Instant::now();
-        let first = loop {
+        let first_record = loop {
+            // With `impatient`, the node no longer waits for data that the previous host has not stored.
             match self
                 .gateway
                 .call_once(Call::Open(OpenStay { impatient: began.elapsed() > PREVIOUS_HOST_TIMEOUT }))
@@ -94,16 +101,17 @@ impl Preparation<'_> {
             }
             tokio::time::sleep(RETRY_DELAY + began.elapsed().min(PREVIOUS_HOST_TIMEOUT) / 32).await;
         };
-        let Some(Record::Begin(begin)) = Record::read(&first) else {
+        let Some(Record::Begin(begin)) = Record::read(&first_record) else {
             return Err(Error::Failed(
                 "the node's answer cannot be read; is this agent older than the nodes?".into(),
             ));
         };
         let journal_path = self.session_dir.journal(self.plan.epoch);
-        if !journal_path.metadata().is_ok_and(|meta| meta.len() >= first.len() as u64) {
-            tokio::fs::write(journal_path, first).await?;
+        if !journal_path.metadata().is_ok_and(|meta| meta.len() >= first_record.len() as u64) {
+            tokio::fs::write(journal_path, first_record).await?;
         }
         self.plan.person = begin.person;
+        // Each journal names the one that it continues. Follow that chain back to the first.
         let mut next = begin.after;
         while let Some(part) = next {
             let path = self.session_dir.journal(part.epoch);
@@ -147,11 +155,13 @@ impl Preparation<'_> {
             return Ok(true);
         }
         Box::pin(self.clear_old_tree()).await?;
+        // `owner` performs file operations as the Unix user that owns the session's files.
         let (source, session_tree, owner) =
             (self.plan.workdir.clone(), self.session_dir.tree(), self.session_dir.owner.clone());
         let branch = format!("stratavore/{}", self.plan.start.name);
         self.plan.start.tree.clone_from(&session_tree);
         self.warn_of_lost_changes(journal);
+        // Use the newest checkpoint if there is one. Otherwise the tree comes from `source`, the project's directory, or starts empty.
         match journal.last.clone() {
             Some(mark) => self.restore(mark.checkpoint, previous_epoch.is_none().then_some(branch)).await?,
             None if workspace == Workspace::Scratch => {
@@ -161,6 +171,7 @@ impl Preparation<'_> {
                 self.gateway
                     .status_writer
                     .write_line(&format!("this host has no {}: fetching it", source.display()));
+                // `Borrow` asks the cluster for a checkpoint of the project's directory.
                 let checkpoint: Checkpoint =
                     serde_json::from_slice(&self.gateway.call_with_retry(Call::Borrow(true)).await?.data)?;
                 self.restore(checkpoint.clone(), Some(branch)).await?;
@@ -171,6 +182,7 @@ impl Preparation<'_> {
                     checkpoint,
                 })));
             }
+            // `check_tree` refuses a directory that contains credentials, which must not be copied.
             None if in_place || self.sessions.check_tree(&source).is_err() => {
                 self.plan.start.tree = source;
                 return Ok(false);
@@ -225,6 +237,7 @@ impl Preparation<'_> {
         self.sessions.run_tree_job(move || owner.remove_tree(session_tree)).await
     }
 
+    /// Fetches a checkpoint and writes it into the session's tree.
     async fn restore(&mut self, checkpoint: Checkpoint, branch: Option<String>) -> Result<(), Error> {
         if !checkpoint.left_out.is_empty() {
             self.note(format!("not brought along: {}", checkpoint.left_out.join(", ")));
@@ -247,6 +260,7 @@ impl Preparation<'_> {
             return self
                 .note("no checkpoint was stored: what the session has done to files is missing here".into());
         };
+        // `cut` is `None` if the previous run's journal has no end. `Why::Work` marks a checkpoint from the middle of a turn.
         if before.cut.is_none() || mark.why == Why::Work || mark.turn < journal.turns {
             let when = humantime::format_rfc3339_seconds(
                 std::time::UNIX_EPOCH + Duration::from_millis(mark.at_ms.min(now_ms())),
@@ -260,6 +274,7 @@ impl Preparation<'_> {
 
     /// Installs the user's settings for the agent program, and the program's memory files.
     async fn install_user_files(&mut self) -> Result<(), Error> {
+        // `home` is the name under which the store has the user's settings.
         if !self.plan.home.is_empty() {
             let content = remote::get_all(self.gateway, &names::shared(&self.plan.project, &self.plan.home))
                 .await?
@@ -280,12 +295,15 @@ impl Preparation<'_> {
     fn choose_first_message(&mut self, journal: &Journal, is_same_tree: bool) {
         let summary = journal.reader.summary();
         let start = &mut self.plan.start;
+        // `agent()` is the program's home directory, and `own_id` is the id that the program has given the conversation.
         (start.dir, start.own_id, start.model) = (self.session_dir.agent(), summary.own_id, summary.model);
         let Some(before) = journal.previous_run.as_ref().filter(|_| start.own_id.is_some()) else { return };
+        // `plan.runner` is the runner's id followed by its epoch. A restarted runner must not send its first message again.
         let is_same_runner = self.plan.runner.starts_with(&before.runner);
         if is_same_runner {
             start.message = None;
         }
+        // `cut` says whether the previous run was stopped within a turn. If that is unknown, the transcript decides.
         if start.message.is_none() && before.cut.unwrap_or(summary.in_turn) {
             let warning = if is_same_tree || before.cut.is_some() {
                 ""
@@ -295,7 +313,7 @@ impl Preparation<'_> {
             let why = if self.plan.after_lack_of_memory { LACK_OF_MEMORY } else { "" };
             start.message = Some([if is_same_tree { INTERRUPTED } else { MOVED }, why, warning].concat());
         } else if is_same_runner && start.mode == Mode::Task && before.by_itself {
-            // `restart` and `--restart` of a finished task run it again, in a new conversation.
+            // The task had finished by itself. `restart` and `--restart` run such a task again, in a new conversation.
             (start.new_conversation, start.session) = (true, uuid::Uuid::new_v4().to_string());
         }
     }

@@ -1,7 +1,7 @@
 //! Describes how a process exited: its `wait` status and resource usage.
 //!
-//! If a runner has a PID namespace, its command is a child of our *init*, the namespace's pid 1. The init sends this description over a
-//! pipe to the *shim*, the process that supervises the runner.
+//! If a runner has a PID namespace, the agent's own *init* process is pid 1 there, and the runner's command is its child. The init sends
+//! this description over a pipe to the *shim*, the process that supervises the runner.
 
 use rustix::process::Pid;
 
@@ -11,8 +11,11 @@ const INIT_REPORT_BYTES: usize = 32;
 /// How a process ended, and which resources it used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProcessExit {
+    /// The raw status from `wait`.
     pub status: i32,
+    /// CPU time in user mode, in microseconds.
     pub user_us: u64,
+    /// CPU time in the kernel, in microseconds.
     pub system_us: u64,
     pub max_rss_bytes: u64,
 }
@@ -23,7 +26,7 @@ pub(super) enum WaitResult {
     Ended(Pid, ProcessExit),
     /// There are children, but none has exited.
     Nothing,
-    /// No child is left. For a subreaper this means that all its descendants are gone.
+    /// No child is left. For a subreaper, which inherits its orphaned descendants, this means that all descendants are gone.
     NoChildren,
 }
 

@@ -19,11 +19,12 @@ pub const EXIT_BYTES: usize = 4096;
 /// The most leftover processes (those that could not be killed) that a record names, so that it fits in its block.
 pub const LEFTOVERS_MAX: usize = 32;
 
-/// The most bytes of each text in a record, for the same reason.
+/// The most bytes of each text in a record, so that the record fits in its block.
 pub(super) const MESSAGE_BYTES_MAX: usize = 512;
 
 const MAGIC: &[u8; 8] = b"SVEXIT1\n";
-const HEADER: usize = 16;
+/// The size of the magic, the length and the checksum together.
+const HEADER_BYTES: usize = 16;
 
 /// The path of the exit record in the runner directory `dir`.
 #[must_use]
@@ -41,7 +42,7 @@ impl ExitFile {
     /// Creates the file and allocates its block, unless that was done before.
     ///
     /// # Errors
-    /// When the disk has not even one block left: then nothing is started.
+    /// When the disk has not even one block left. The command is then not started.
     pub fn create(dir: &Path) -> io::Result<Self> {
         let file = OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(path(dir))?;
         if file.metadata()?.len() >= EXIT_BYTES as u64 {
@@ -77,7 +78,7 @@ impl ExitFile {
 
 fn encode(record: &Record) -> Vec<u8> {
     let body = bounded(record.clone()).encode_to_vec();
-    let mut out = Vec::with_capacity(HEADER + body.len());
+    let mut out = Vec::with_capacity(HEADER_BYTES + body.len());
     out.extend_from_slice(MAGIC);
     out.extend_from_slice(&u32::try_from(body.len()).unwrap_or(u32::MAX).to_le_bytes());
     out.extend_from_slice(&checksum(&body).to_le_bytes());
@@ -165,9 +166,9 @@ mod tests {
         assert_eq!(read(dir.path()).unwrap(), None, "reserved is not written");
         exit_file.write(&record()).unwrap();
         assert!(encode(&record()).len() <= EXIT_BYTES);
-        let back = read(dir.path()).unwrap().unwrap();
-        assert_eq!(back.observation.unwrap().exit.unwrap().code, Some(5));
-        assert_eq!(back.dropped_bytes, 9);
+        let read_back = read(dir.path()).unwrap().unwrap();
+        assert_eq!(read_back.observation.unwrap().exit.unwrap().code, Some(5));
+        assert_eq!(read_back.dropped_bytes, 9);
     }
 
     #[test]

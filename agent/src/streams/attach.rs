@@ -14,7 +14,7 @@ use crate::registry::Registry;
 use crate::runner::{Attachment, ClientError};
 
 /// Serves until the runner has ended, or the viewer has closed its side. A viewer that lags when the shim exits gets the rest from the
-/// log.
+/// runner's output log on disk. `registry` has the connections to this host's shims.
 pub(super) async fn serve(
     attach: v1::AttachStream,
     writer: &mut Writer,
@@ -23,6 +23,7 @@ pub(super) async fn serve(
 ) -> Result<(), StreamFailure> {
     let key = key_of(&attach.runner, attach.epoch.as_ref())?;
     let open = attach.open.unwrap_or_default();
+    // This fails only if the stream is already closed, which the first write notices.
     let _closed = writer.send.set_priority(PRIORITY_ATTACH);
     let attached = match registry.client(&key) {
         Some(client) => client.attach(open.clone(), &attach.viewer).await,
@@ -30,14 +31,15 @@ pub(super) async fn serve(
     };
     let Attachment { requests, mut responses } = match attached {
         Ok(attachment) => attachment,
+        // Without a shim the runner has ended, so its output comes from the log.
         Err(ClientError::Gone) => return ended::serve(&key, open.from_offset, writer, registry.dir()).await,
         Err(error) => return Err(error.into()),
     };
     let viewer_left = CancellationToken::new();
-    let reading = tokio::spawn(relay_requests(reader, requests, viewer_left.clone()));
+    let input_task = tokio::spawn(relay_requests(reader, requests, viewer_left.clone()));
     let mut progress = Progress { offset: open.from_offset, exit_sent: false };
     let result = relay_responses(&mut responses, writer, &mut progress).await;
-    reading.abort();
+    input_task.abort();
     result?;
     if progress.exit_sent || viewer_left.is_cancelled() {
         return Ok(());
@@ -64,6 +66,7 @@ async fn relay_requests(
 struct Progress {
     /// The offset in the runner's output of the next byte to send, once one is known.
     offset: Option<u64>,
+    /// Whether the viewer has been told how the runner ended.
     exit_sent: bool,
 }
 
@@ -79,6 +82,7 @@ impl Progress {
     }
 }
 
+/// Forwards the shim's responses to the viewer until the attachment ends. Responses that are ready together go into one write.
 async fn relay_responses(
     responses: &mut mpsc::Receiver<v1::AttachResponse>,
     writer: &mut Writer,

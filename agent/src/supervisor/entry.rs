@@ -1,7 +1,9 @@
 //! What the supervisor keeps in memory about one epoch (one start of a runner): its phase, its desired state and its latest report.
+//! The supervisor is the part of the agent that decides what to start and stop.
 //!
 //! A *shim* is the process that owns one runner's terminal and outlives the agent. A *start intent* is the runner's directory, which
-//! the agent creates before it spawns the shim.
+//! the agent creates before it spawns the shim. The *exit record* is the file there that says how the runner ended. A *lease* is the
+//! cluster's permission to run for some more time.
 
 use stratavore_proto::v1;
 
@@ -32,10 +34,11 @@ pub(crate) enum Phase {
 pub(crate) enum DesiredState {
     Run,
     Stop {
+        /// Whether to send SIGKILL at once.
         force: bool,
         reason: String,
     },
-    /// The cluster no longer has this epoch on this host; the runner is stopped.
+    /// The cluster no longer has this epoch on this host, so the runner must be stopped.
     Gone,
 }
 
@@ -75,15 +78,16 @@ pub(crate) struct RunnerEntry {
     pub(crate) stop_sent: Option<bool>,
     /// The number of start attempts that failed for lack of a resource.
     pub(crate) attempts: u32,
-    /// The cluster was restored from a backup and does not know this runner, which keeps running (rule P14).
+    /// Set if the cluster was restored from a backup and does not know this runner. The runner keeps running (rule P14).
     pub(crate) orphaned: bool,
     /// Highest revision that the cluster has acknowledged.
     pub(super) acked_rev: u64,
+    /// What is known about the runner's deadline, the time at which it stops unless its lease is renewed.
     pub(super) lease: RunnerLease,
 }
 
 impl RunnerEntry {
-    /// A fresh entry in `phase`, reported as starting with rev 0.
+    /// A fresh entry in `phase`, reported as starting, with revision 0.
     pub(crate) fn new(key: &RunnerKey, phase: Phase, start: Option<Box<v1::RunnerStart>>) -> Self {
         let report = blank_report(key, v1::RunnerState::Starting);
         let lease = start

@@ -13,7 +13,7 @@ use crate::args::Output;
 use crate::check::{Check, CheckStatus};
 use crate::client::{Client, Dialer};
 use crate::context::Target;
-use crate::errors::{Exit, Result};
+use crate::errors::{Exit, Failure, Result};
 
 use crate::read;
 use crate::view;
@@ -35,9 +35,10 @@ pub(crate) async fn run(app: &App) -> Result<ExitCode> {
     let mut checks = Vec::new();
     #[cfg(target_os = "linux")]
     checks.extend(crate::local::machine::checks());
+    // The target is the context that this command uses.
     match app.target() {
         Err(failure) => {
-            let why = failure.render().lines().nth(1).unwrap_or_default().replace("cause: ", "");
+            let why = cause_of(&failure);
             checks.push(Check::fail("context", why, "stratavore up, or stratavore login"));
         }
         Ok(target) => {
@@ -53,6 +54,11 @@ pub(crate) async fn run(app: &App) -> Result<ExitCode> {
         Output::Table => view::print(&table(&checks))?,
     }
     if failed { Ok(Exit::Generic.into()) } else { OK }
+}
+
+/// The cause of a failure, which is the second line of its rendered text.
+fn cause_of(failure: &Failure) -> String {
+    failure.render().lines().nth(1).unwrap_or_default().replace("cause: ", "")
 }
 
 fn table(checks: &[Check]) -> String {
@@ -72,12 +78,13 @@ fn table(checks: &[Check]) -> String {
     table.render(stdout_columns())
 }
 
+/// Checks that the user's certificate can be read and is valid.
 fn check_identity(target: &Target) -> Vec<Check> {
     let renew = "ask for a token (stratavore token create --role user), then stratavore login --replace";
     let credentials = match target.credentials() {
         Ok(credentials) => credentials,
         Err(failure) => {
-            let why = failure.render().lines().nth(1).unwrap_or_default().replace("cause: ", "");
+            let why = cause_of(&failure);
             return vec![Check::fail("identity", why, renew)];
         }
     };
@@ -107,7 +114,7 @@ fn check_identity(target: &Target) -> Vec<Check> {
     }]
 }
 
-/// Checks each endpoint separately, so that one dead node among running ones shows.
+/// Checks each endpoint (node address) separately, so that one dead node among running ones is noticed.
 async fn check_endpoints(app: &App, target: &Target) -> Vec<Check> {
     let mut checks = Vec::new();
     let Ok(credentials) = target.credentials() else { return checks };
@@ -117,7 +124,9 @@ async fn check_endpoints(app: &App, target: &Target) -> Vec<Check> {
         let begin = std::time::Instant::now();
         let dialer = Dialer::new(vec![endpoint.clone()], std::sync::Arc::clone(&tls));
         let client = Client::new(dialer, Some(ENDPOINT_TIMEOUT), app.globals.debug);
-        let result = read::status(&client, true, ENDPOINT_TIMEOUT).await;
+        // A stale read is answered by that node alone, without a quorum.
+        let stale = true;
+        let result = read::status(&client, stale, ENDPOINT_TIMEOUT).await;
         checks.push(match result {
             Ok(answer) => {
                 let ms = begin.elapsed().as_secs_f64() * 1000.0;
@@ -127,7 +136,7 @@ async fn check_endpoints(app: &App, target: &Target) -> Vec<Check> {
                 )
             }
             Err(failure) => {
-                let why = failure.render().lines().nth(1).unwrap_or_default().replace("cause: ", "");
+                let why = cause_of(&failure);
                 Check::fail(name, why, "start that node, or correct the address (stratavore context list)")
             }
         });
@@ -136,7 +145,8 @@ async fn check_endpoints(app: &App, target: &Target) -> Vec<Check> {
 }
 
 async fn check_cluster(app: &App) -> Vec<Check> {
-    let Ok(status) = status::get(app, false).await else { return Vec::new() };
+    let stale = false;
+    let Ok(status) = status::get(app, stale).await else { return Vec::new() };
     let mut checks = vec![check_control_plane(&status)];
     checks.extend(
         status
@@ -158,6 +168,7 @@ async fn check_cluster(app: &App) -> Vec<Check> {
     checks
 }
 
+/// Checks that the nodes have a quorum and are all reachable.
 fn check_control_plane(status: &GetStatusResponse) -> Check {
     let nodes = status.nodes.len();
     let reachable = status.nodes.iter().filter(|node| node.reachable).count();
@@ -207,11 +218,12 @@ fn check_host(host: &Host) -> Vec<Check> {
     checks
 }
 
+// Two of the results of `isolation_support`.
 const ONLY_USER: &str = "user, for every runner";
 const ONLY_PROCESS: &str = "process only";
 
-/// Describes the kinds of isolation that a host supports. With `process` a runner runs as the agent's user; with `user` it runs
-/// under a separate account of the person who launched it.
+/// Describes the kinds of isolation that a host supports. With `process`, a runner runs as the agent's Unix user. With `user`,
+/// it runs under a separate Unix account for the person who launched it.
 fn isolation_support(host: &Host) -> &'static str {
     let has = |feature: &str| host.features.iter().any(|f| f == feature);
     match (has("isolation:user"), has("isolation:always")) {
@@ -257,6 +269,7 @@ const FEATURES: [(&str, &str, &str); 3] = [
     ),
 ];
 
+/// For each feature that the host lacks, the consequence and how to get the feature.
 fn missing_features(host: &Host) -> Vec<(String, String)> {
     let has = |feature: &str| host.features.iter().any(|f| f == feature);
     let mut missing_features = Vec::new();

@@ -19,6 +19,7 @@ use crate::{client, filter, program, read, session, view};
 #[derive(Debug, Serialize)]
 struct PreviewJson {
     runners: Vec<RunnerJson>,
+    /// Whether each host could take the first runner that would wait.
     hosts: Vec<explain::VerdictJson>,
 }
 
@@ -26,15 +27,18 @@ struct PreviewJson {
 struct RunnerJson {
     name: String,
     project: String,
+    /// `None` if the runner would wait.
     host: Option<String>,
+    /// Why it would wait. Only the first waiting runner of each launch has this.
     summary: Option<String>,
     advice: Option<String>,
 }
 
-/// Reports what the launches would do. A launch that the cluster would refuse fails as it would without the flag.
-pub(super) async fn run(app: &App, all: &[LaunchArgs]) -> Result<ExitCode> {
+/// Reports what the launches would do. A launch that the cluster would refuse fails as it would without `--dry-run`.
+pub(super) async fn run(app: &App, all_args: &[LaunchArgs]) -> Result<ExitCode> {
     let (mut launches, mut new_projects) = (Vec::new(), BTreeMap::new());
-    for args in all {
+    for args in all_args {
+        // A real launch with `--from DIR` creates its project if that is missing, so the preview must assume the project too.
         if let Some(from) = &args.session.from
             && read::project_for_launch(app, &args.project).await?.is_none()
         {
@@ -81,6 +85,7 @@ fn text(answer: &PreviewLaunchResponse) -> String {
         };
         table.row(vec![runner.name.as_str().into(), runner.project.as_str().into(), outcome]);
     }
+    // The hosts' verdicts concern the first runner that would wait, so `take` prints them only once.
     let (mut text, mut hosts) = (table.render(stdout_columns()), answer.hosts.as_slice());
     for runner in answer.runners.iter().filter(|runner| !runner.summary.is_empty()) {
         let why = filter::one_line(&format!(

@@ -103,13 +103,14 @@ pub(crate) async fn run(app: &App, args: KillArgs) -> Result<ExitCode> {
     }
     let mut stopping = StoppingRunners::new(answer.runners);
     if !stopping.all_ended() {
-        let gone = tokio::time::timeout_at(deadline, wait(app, &mut stopping)).await;
-        if let Ok(result) = gone {
+        let waited = tokio::time::timeout_at(deadline, wait(app, &mut stopping)).await;
+        if let Ok(result) = waited {
             result?;
         }
     }
     stopping.check_all_gone(&operation)?;
-    view::runner::print(app.output(), &stopping.runners(), false)?;
+    let verbose = false;
+    view::runner::print(app.output(), &stopping.runners(), verbose)?;
     OK
 }
 
@@ -139,29 +140,30 @@ async fn kill_pending(app: &App, targets: &Targets) -> Result<()> {
     view::print_message("too many for one request: the runners that wait are killed first, in parts");
     let project = if let Targets::Project(project) = targets { project.clone() } else { String::new() };
     let filter = RunnerFilter { project, states: vec![RunnerState::Pending.into()], ..Default::default() };
-    let (mut token, mut killed) = (String::new(), 0);
+    let (mut page_token, mut killed) = (String::new(), 0);
+    let (stale, force) = (false, false);
     loop {
-        let page = crate::read::runners_page(app, &filter, false, &token).await?;
+        let page = crate::read::runners_page(app, &filter, stale, &page_token).await?;
         let mut projects: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for runner in page.runners {
             projects.entry(runner.project).or_default().push(runner.id);
         }
         let mut reread_page = false;
         for ids in projects.into_values() {
-            match request_kill(app, &Targets::Named(ids), false, None).await {
+            match request_kill(app, &Targets::Named(ids), force, None).await {
                 Ok(answer) => killed += answer.runners.len(),
                 // One of the runners has ended meanwhile, which fails the whole request. Read this page again.
                 Err(refused) if matches!(refused.reason(), "runner_ended" | "runner_not_found") => {
                     reread_page = true
                 }
-                // The caller may see this project but not kill in it. Skip it: `all` covers only the projects where they may.
+                // The user may see this project, but may not kill its runners. Skip it: `all` covers only projects where that is allowed.
                 Err(refused) if refused.exit() == Exit::Permission => {}
                 Err(refused) => return Err(refused),
             }
         }
         if !reread_page {
-            token = page.next_page_token;
-            if token.is_empty() {
+            page_token = page.next_page_token;
+            if page_token.is_empty() {
                 view::print_message(&format!("{killed} waiting runners are killed"));
                 return Ok(());
             }
@@ -172,7 +174,8 @@ async fn kill_pending(app: &App, targets: &Targets) -> Result<()> {
 /// Refuses `kill all` if a live runner is named `all`, which the first release allowed.
 async fn refuse_ambiguous_all(app: &App) -> Result<()> {
     let filter = RunnerFilter { runners: vec!["all".into()], ..Default::default() };
-    let (named, _) = crate::read::runners(app, &filter, true).await.or_else(|failure| {
+    let stale = true;
+    let (named, _) = crate::read::runners(app, &filter, stale).await.or_else(|failure| {
         if failure.exit() == Exit::NotFound { Ok(Default::default()) } else { Err(failure) }
     })?;
     named.iter().find(|runner| !view::runner::is_ended(runner)).map_or(Ok(()), |runner| {
@@ -182,6 +185,7 @@ async fn refuse_ambiguous_all(app: &App) -> Result<()> {
     })
 }
 
+/// Whether the record shows a lost runner. `state_under_lost` is the last state that such a runner had reported.
 fn was_lost(runner: &Runner) -> bool {
     runner.state() == RunnerState::Lost || runner.state_under_lost() != RunnerState::Unspecified
 }
@@ -249,32 +253,33 @@ impl StoppingRunners {
 
     /// Succeeds only if every runner has ended and left no process behind.
     fn check_all_gone(&self, operation: &str) -> Result<()> {
-        let mut why = Vec::new();
+        let mut causes = Vec::new();
         let mut lost = false;
         for runner in self.runners() {
             let leftovers = runner.exit.as_ref().map(|exit| exit.leftovers.join(", ")).unwrap_or_default();
             if !view::runner::is_ended(&runner) {
                 let state = view::runner::state_word(runner.state());
-                why.push(format!("{} is still {state} {}", runner.name, runner.reason).trim_end().to_owned());
+                let cause = format!("{} is still {state} {}", runner.name, runner.reason);
+                causes.push(cause.trim_end().to_owned());
                 lost |= runner.state() == RunnerState::Lost;
             } else if !leftovers.is_empty() {
-                why.push(format!(
+                causes.push(format!(
                     "{} left processes behind that could not be ended: {leftovers}",
                     runner.name
                 ));
             }
         }
-        if why.is_empty() {
+        if causes.is_empty() {
             return Ok(());
         }
-        let next = if lost {
+        let next_step = if lost {
             "stratavore hosts; a lost runner stops when its host returns, --force closes its record now"
         } else {
             "repeat with --force or a longer --timeout"
         };
         Err(Failure::new(Exit::Timeout, format!("cannot {operation} in time"))
-            .cause(why.join("; "))
-            .next(next))
+            .cause(causes.join("; "))
+            .next(next_step))
     }
 }
 

@@ -40,14 +40,15 @@ pub(crate) fn is_waiting_for_restart(runner: &Runner) -> bool {
     runner.state() == RunnerState::Pending && runner.restarts > 0
 }
 
-/// Waits until the runner has a start newer than `shown` (any start, if that is `None`) or has ended permanently. Prints one
-/// message for each restart that it waits for.
+/// Waits until the runner has a start newer than `shown`, or has ended permanently. `shown` is the start whose output the
+/// caller has shown; with `None`, any start counts. Prints one message for each restart that it waits for.
 ///
 /// # Errors
 /// Fails when no node replies any more, or when the runner's record has been removed.
 pub(crate) async fn wait_for_start_after(app: &App, id: &str, shown: Option<Epoch>) -> Result<NextStart> {
     let filter = RunnerFilter { runners: vec![id.to_owned()], include_ended: true, ..Default::default() };
     let mut changes = Changes::new(app, filter);
+    // The runner's restart count at the last message.
     let mut announced_restart = None;
     loop {
         let change = changes.next().await?;
@@ -72,6 +73,7 @@ pub(crate) async fn wait_for_start_after(app: &App, id: &str, shown: Option<Epoc
 }
 
 fn is_newer(current: Option<&Epoch>, shown: Option<&Epoch>) -> bool {
+    // The incarnation rises with each restore of the cluster, and the index is a position in its Raft log.
     let key = |epoch: &Epoch| (epoch.incarnation, epoch.index);
     current.map(key) > shown.map(key)
 }
@@ -79,6 +81,7 @@ fn is_newer(current: Option<&Epoch>, shown: Option<&Epoch>) -> bool {
 fn print_wait_message(runner: &Runner) {
     let name = &runner.name;
     let text = match (runner.not_before_unix_ms, runner.reason.as_str()) {
+        // A parked runner is held up by a budget, a higher priority or a lack of memory.
         _ if view::runner::is_parked(runner) => {
             format!("{name} is {}; it goes on by itself", view::runner::reason(runner))
         }
@@ -97,15 +100,15 @@ mod tests {
 
     #[test]
     fn a_restart_policy_or_a_manual_restart_allows_another_start() {
-        let with = |policy: RestartPolicy| Runner {
+        let runner = |policy: RestartPolicy| Runner {
             spec: Some(RunnerSpec { restart: policy.into(), ..Default::default() }),
             ..Default::default()
         };
         let exit = |reason: &str| Exit { reason: reason.to_owned(), ..Default::default() };
-        assert!(!may_follow(&with(RestartPolicy::Never), &exit("exited")));
+        assert!(!may_follow(&runner(RestartPolicy::Never), &exit("exited")));
         assert!(!may_follow(&Runner::default(), &exit("exited")));
-        assert!(may_follow(&with(RestartPolicy::Never), &exit("restarted")));
-        assert!(may_follow(&with(RestartPolicy::Always), &exit("exited")));
+        assert!(may_follow(&runner(RestartPolicy::Never), &exit("restarted")));
+        assert!(may_follow(&runner(RestartPolicy::Always), &exit("exited")));
     }
 
     #[test]

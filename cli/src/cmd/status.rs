@@ -1,5 +1,5 @@
-//! The `status` command, which prints an overview of the cluster. Without quorum it shows one node's own state, and labels it as
-//! stale.
+//! The `status` command, which prints an overview of the cluster. Without a quorum it shows one node's own state, and labels
+//! that as stale, since it may be behind.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -42,6 +42,7 @@ pub(crate) async fn run(app: &App, args: OverviewArgs) -> Result<ExitCode> {
     let mut metrics = None;
     if args.metrics {
         let now = jiff::Timestamp::now().as_millisecond().unsigned_abs();
+        // The bill is the record of spending. It counts whole days, so "since now" selects all of today (UTC).
         let request = GetBillRequest { by: vec!["day".into()], since_unix_ms: now, until_unix_ms: None };
         let call = async |channel| client::budgets(channel).get_bill(request.clone()).await;
         let bill = Box::pin(app.client()?.read("read the bill", call)).await?;
@@ -58,10 +59,11 @@ pub(crate) async fn run(app: &App, args: OverviewArgs) -> Result<ExitCode> {
 pub(crate) async fn get(app: &App, stale: bool) -> Result<GetStatusResponse> {
     let client = app.client()?;
     if !stale {
-        match read::status(client, false, QUORUM_READ_TIMEOUT).await {
+        match read::status(client, stale, QUORUM_READ_TIMEOUT).await {
             Err(failure) if failure.exit() == Exit::Timeout => {}
             other => return other,
         }
     }
-    read::status(client, true, client::READ_TIMEOUT).await
+    let stale = true;
+    read::status(client, stale, client::READ_TIMEOUT).await
 }

@@ -54,6 +54,7 @@ pub(crate) async fn run(app: &App, args: WatchArgs) -> Result<ExitCode> {
     let mut changes = Changes::new(app, RunnerFilter { include_ended: true, ..filter });
     let is_table = app.output() == Output::Table && std::io::stdout().is_terminal();
     if is_table || args.live {
+        // Leave all runners that have already ended out of the initial list.
         changes.ended_after_unix_ms = u64::MAX;
     }
     if is_table {
@@ -63,7 +64,7 @@ pub(crate) async fn run(app: &App, args: WatchArgs) -> Result<ExitCode> {
         let change = changes.next().await?;
         match app.output() {
             Output::Json => {
-                change.runners.iter().try_for_each(|it| json::print_line(&RunnerJson::from(it)))?
+                change.runners.iter().try_for_each(|runner| json::print_line(&RunnerJson::from(runner)))?
             }
             Output::Table => view::print(&change.runners.iter().map(line).collect::<String>())?,
         }
@@ -88,6 +89,7 @@ async fn redraw(changes: &mut Changes<'_>) -> Result<ExitCode> {
             changes,
             |changes| async move { Some((changes.next().await, changes)) },
         ));
+    // The next frame is drawn at `due`. A change brings that forward, but not before `earliest`.
     let (mut earliest, mut due) = (Instant::now(), Instant::now());
     loop {
         if let Ok(Some(change)) = tokio::time::timeout_at(due, changes.next()).await {
@@ -103,13 +105,14 @@ async fn redraw(changes: &mut Changes<'_>) -> Result<ExitCode> {
         }
         earliest = Instant::now() + FRAME_INTERVAL_MIN;
         let rows = visible.rows();
-        let mut text = view::runner::table(&rows, false).render(view::table::stdout_columns());
+        let verbose = false;
+        let mut text = view::runner::table(&rows, verbose).render(view::table::stdout_columns());
         if rows.len() < visible.runners.len() {
             writeln!(text, "… {} more", visible.runners.len() - rows.len()).ok();
         }
         let mut frame = String::new();
         if lines_drawn > 0 {
-            // Writing into a String cannot fail.
+            // Move the cursor up to the first line of the previous frame. Writing into a String cannot fail.
             write!(frame, "\x1b[{lines_drawn}A").ok();
         }
         // Turn line wrapping off, because a wrapped line would make `lines_drawn` wrong.
@@ -119,6 +122,7 @@ async fn redraw(changes: &mut Changes<'_>) -> Result<ExitCode> {
         for row in text.lines() {
             writeln!(frame, "\x1b[K{row}").ok();
         }
+        // Erase what is left of the previous frame, and turn line wrapping on again.
         frame.push_str("\x1b[J\x1b[?7h");
         lines_drawn = text.lines().count();
         // `view::print` is not used, because with NO_COLOR it would also strip the cursor movements.
@@ -143,6 +147,7 @@ impl VisibleRunners {
         for id in change.removed {
             self.runners.remove(&id);
         }
+        // The node sets `snapshot_end` in the last message of the initial list.
         self.has_initial_list |= change.snapshot_end;
     }
 
@@ -151,6 +156,7 @@ impl VisibleRunners {
         let mut rows: Vec<&Runner> = self.runners.values().collect();
         let fit = raw::window_size().map_or(usize::MAX, |size| (size.rows as usize).saturating_sub(2));
         if rows.len() > fit {
+            // One line is needed to say how many runners are not shown.
             let kept = fit.saturating_sub(1).max(1);
             rows.select_nth_unstable_by_key(kept - 1, |runner| {
                 (
@@ -172,14 +178,16 @@ pub(crate) struct Changes<'a> {
     app: &'a App,
     filter: RunnerFilter,
     stream: Option<Streaming<WatchRunnersResponse>>,
-    opened: bool,
+    /// Whether a stream was open before. Reopening is retried for longer than the first opening.
+    was_opened: bool,
+    /// The initial list of a stream omits the runners that had ended by this time. A time in the future means now.
     ended_after_unix_ms: u64,
 }
 
 impl<'a> Changes<'a> {
     /// The stream is opened by the first call of [`Self::next`].
     pub(crate) fn new(app: &'a App, filter: RunnerFilter) -> Self {
-        Self { app, filter, stream: None, opened: false, ended_after_unix_ms: 0 }
+        Self { app, filter, stream: None, was_opened: false, ended_after_unix_ms: 0 }
     }
 
     /// Returns the next change. It is cancel-safe, except that cancelling it while the stream is being opened discards that
@@ -196,13 +204,13 @@ impl<'a> Changes<'a> {
                     let opened = self
                         .app
                         .client()?
-                        .open("watch the runners", self.opened, async |channel| {
+                        .open("watch the runners", self.was_opened, async |channel| {
                             let request =
                                 WatchRunnersRequest { filter: Some(filter.clone()), ended_after_unix_ms };
                             client::runners(channel).watch_runners(request).await
                         })
                         .await?;
-                    self.opened = true;
+                    self.was_opened = true;
                     self.stream.insert(opened)
                 }
             };

@@ -85,26 +85,27 @@ pub(crate) fn parse(line: impl IntoIterator<Item = OsString>) -> Result<Invocati
     let Command::Smart(rest) = command else {
         return Ok(Invocation { globals, action: Action::Command(command) });
     };
-    let typed = SmartCli::command()
+    let matches = SmartCli::command()
         .try_get_matches_from(std::iter::once(OsString::from("stratavore")).chain(rest))?;
-    let trailing_globals = Globals::from_arg_matches(&typed)?;
-    let mut smart = SmartArgs::from_arg_matches(&typed)?;
-    smart.new |= !smart.is_bare(&typed) || globals.god.is_some() || trailing_globals.god.is_some();
+    let trailing_globals = Globals::from_arg_matches(&matches)?;
+    let mut smart = SmartArgs::from_arg_matches(&matches)?;
+    // Any launch option asks for a new runner, and so does `--god`, which lifts quotas and budgets. "Bare" means without such options.
+    smart.new |= !smart.is_bare(&matches) || globals.god.is_some() || trailing_globals.god.is_some();
     Ok(Invocation {
-        globals: globals.merged(trailing_globals, &typed),
+        globals: globals.merged(trailing_globals, &matches),
         action: Action::Smart(Box::new(smart)),
     })
 }
 
-/// Moves `--global` to directly after `quotas set`. It takes the place of the positional project argument, but users may type it
-/// anywhere.
+/// Moves `--global` to directly after `quotas set`. The flag takes the place of the positional project argument, but users may type
+/// it anywhere.
 fn move_global_flag(mut line: Vec<OsString>) -> Vec<OsString> {
     let options = &line[..line.iter().position(|word| word == "--").unwrap_or(line.len())];
-    let first =
+    let target =
         options.windows(2).position(|words| words[0] == "quotas" && words[1] == "set").map(|at| at + 2);
-    let typed = options.iter().position(|word| word == "--global");
-    if let Some((first, typed)) = first.zip(typed).filter(|(first, typed)| first < typed) {
-        line[first..=typed].rotate_right(1);
+    let flag = options.iter().position(|word| word == "--global");
+    if let Some((target, flag)) = target.zip(flag).filter(|(target, flag)| target < flag) {
+        line[target..=flag].rotate_right(1);
     }
     line
 }

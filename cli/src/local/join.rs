@@ -1,5 +1,5 @@
-//! Joins the further nodes and the agents (the members) to the local cluster that `up` starts. Each joins with its own token,
-//! exactly as a remote machine would. The supervisor process then starts it.
+//! Joins members to the cluster that `stratavore up` starts on this machine. The members are the agents and every node but the first.
+//! Each joins with its own token, exactly as a remote machine would. The supervisor, a background process of `up`, then starts it.
 
 use tokio::process::Command;
 
@@ -13,6 +13,7 @@ use crate::token::{self, TokenRole, TokenSpec};
 use crate::view;
 
 /// Joins every member that has not joined yet, nodes first. They join one at a time, since each takes only a few milliseconds.
+/// `record` lists the members, `layout` has the paths of their files, and `programs` has those of the executables.
 ///
 /// # Errors
 /// Returns the error of the `join` command that failed.
@@ -48,6 +49,7 @@ fn join_addresses(layout: &Layout, record: &Record) -> String {
     addresses.collect::<Vec<_>>().join(",")
 }
 
+/// Creates a join token, and runs the member's `join` command with that token on its stdin.
 async fn join(
     app: &App,
     layout: &Layout,

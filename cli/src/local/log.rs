@@ -1,4 +1,4 @@
-//! Opens and reads the log files of the processes in the local cluster that `up` starts.
+//! Opens and reads the log files of the processes in the cluster that `stratavore up` starts on this machine.
 
 use std::fs::OpenOptions;
 use std::io;
@@ -24,10 +24,10 @@ pub(crate) fn log_tail(path: &Path) -> String {
     let text =
         std::fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default();
     let lines: Vec<&str> = text.lines().filter(|line| !line.trim().is_empty()).collect();
-    let Some(at) = lines.iter().rposition(|line| line.starts_with("error: ")) else {
+    let Some(error_at) = lines.iter().rposition(|line| line.starts_with("error: ")) else {
         return lines.last().copied().unwrap_or("its log is empty").to_owned();
     };
-    let find = |label| lines[at..].iter().take(3).find_map(|line| line.strip_prefix(label));
+    let find = |label| lines[error_at..].iter().take(3).find_map(|line| line.strip_prefix(label));
     let parts = [find("error: "), find("cause: "), find("next: ")];
     parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
 }

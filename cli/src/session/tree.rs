@@ -1,5 +1,5 @@
 //! Transfers a session's files (its tree) between this machine and the cluster's session store. The files travel as checkpoints, which
-//! are snapshots of the tree. They pass through a vault, a local store of checkpoint data, in a temporary directory.
+//! are snapshots of the tree. On this machine, their data passes through a *vault*, a store in a temporary directory.
 
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
@@ -33,6 +33,7 @@ impl TempVault {
 
     /// Fetches the missing parts of a checkpoint.
     pub(crate) async fn fetch(&self, app: &App, session: &Session, checkpoint: &Checkpoint) -> Result<()> {
+        // `Trees` transfers the checkpoints that the store keeps under `scope`.
         let trees = Trees { scope: &session.id, project: &session.project };
         trees.fetch(&Store::new(app, "fetch the files"), &self.vault, &self.vault.missing(checkpoint)).await
     }
@@ -45,7 +46,8 @@ impl TempVault {
         work: impl FnOnce(&Vault, Progress<'_>) -> stratavore_checkpoint::Result<T> + Send + 'static,
     ) -> Result<T> {
         let dir = self.dir.path().to_owned();
-        let done = tokio::task::spawn_blocking(move || {
+        let task = tokio::task::spawn_blocking(move || {
+            // The meter decides when a progress line is due, and formats it.
             let meter = RefCell::new(Meter::default());
             work(&Vault::open(&dir)?, &|step| {
                 meter
@@ -54,7 +56,7 @@ impl TempVault {
                     .inspect(|line| view::print_message(line));
             })
         });
-        done.await.map_err(cannot(doing))?.map_err(cannot(doing))
+        task.await.map_err(cannot(doing))?.map_err(cannot(doing))
     }
 }
 
@@ -65,26 +67,27 @@ pub(crate) fn uploadable_directory(typed: &Path) -> Result<PathBuf> {
             .cause(why)
             .next("name the directory of your project")
     };
-    let real = typed.canonicalize().map_err(|error| refused(error.to_string()))?;
-    if !real.is_dir() {
+    let canonical = typed.canonicalize().map_err(|error| refused(error.to_string()))?;
+    if !canonical.is_dir() {
         return Err(refused("it is no directory".into()));
     }
     if std::env::home_dir()
         .and_then(|home| home.canonicalize().ok())
-        .is_some_and(|home| home.starts_with(&real))
+        .is_some_and(|home| home.starts_with(&canonical))
     {
         return Err(refused("it holds your home directory, with its keys and logins".into()));
     }
-    Ok(real)
+    Ok(canonical)
 }
 
-/// Uploads a local directory, including uncommitted work, as the first checkpoint of a session. Returns the record for the session's
-/// journal.
+/// Uploads a local directory, including uncommitted work, as the first checkpoint of a session. Returns the record of that
+/// checkpoint for the session's journal (its log in the store). `turn` is the conversation's turn that the checkpoint belongs to.
 pub(crate) async fn send(app: &App, trees: Trees<'_>, tree: PathBuf, turn: u32) -> Result<Mark> {
     let (store, scratch) = (Store::new(app, "send the files"), TempVault::new()?);
+    // The packs of Git history that the project already has in the store, so that they are not sent again.
     let histories = trees.histories(&store).await?;
     let doing = format!("read {}", tree.display());
-    let take = move |vault: &Vault, progress: Progress<'_>| {
+    let take_checkpoint = move |vault: &Vault, progress: Progress<'_>| {
         vault.take(
             &Take {
                 tree: &tree,
@@ -98,8 +101,10 @@ pub(crate) async fn send(app: &App, trees: Trees<'_>, tree: PathBuf, turn: u32) 
             progress,
         )
     };
-    let taken =
-        scratch.run_blocking(&doing, take).await?.ok_or_else(|| cannot(&doing)("it gave no checkpoint"))?;
+    let taken = scratch
+        .run_blocking(&doing, take_checkpoint)
+        .await?
+        .ok_or_else(|| cannot(&doing)("it gave no checkpoint"))?;
     trees.send(&store, &scratch.vault, &taken).await?;
     warn_about_omitted_files(&taken.checkpoint);
     Ok(Mark { turn, why: Why::Start, at_ms: now_ms(), checkpoint: taken.checkpoint })

@@ -15,11 +15,15 @@ struct ScheduleJson {
     id: String,
     project: String,
     command: Vec<String>,
+    /// How many runners each launch starts.
     count: u32,
+    /// `None` for a schedule that launches once.
     cron: Option<String>,
     time_zone: Option<String>,
+    /// `None` if it never launches again.
     next_at: Option<String>,
     created_by: String,
+    /// Why it launched nothing the last time.
     skipped: Option<String>,
 }
 
@@ -28,7 +32,7 @@ struct ScheduleJson {
 /// # Errors
 /// Fails when stdout is closed.
 pub(crate) fn print(output: Output, schedules: &[Schedule]) -> Result<()> {
-    let json =
+    let to_json =
         |Schedule { id, project, command, count, cron, time_zone, next_at_unix_ms, created_by, skipped }| {
             ScheduleJson {
                 id,
@@ -42,7 +46,8 @@ pub(crate) fn print(output: Output, schedules: &[Schedule]) -> Result<()> {
                 skipped: non_empty(&skipped),
             }
         };
-    super::list(output, "ScheduleList", schedules.iter().cloned().map(json).collect(), || {
+    super::list(output, "ScheduleList", schedules.iter().cloned().map(to_json).collect(), || {
+        // Only `-o wide` shows the columns that are passed to `wide`.
         let mut table =
             Table::new(&["SCHEDULE", "PROJECT", "WHEN", "NEXT IN", "SKIPPED", "COUNT", "BY", "COMMAND"])
                 .wide(&["COUNT", "BY"]);

@@ -25,7 +25,7 @@ pub(crate) fn until(unix_ms: i64) -> String {
     span(unix_ms.saturating_sub(Timestamp::now().as_millisecond()).saturating_add(999))
 }
 
-/// Formats a duration in its largest unit.
+/// Formats a duration in its largest unit, rounded down. A negative duration gives `0s`.
 pub(crate) fn span(ms: i64) -> String {
     let seconds = ms.max(0) / 1000;
     match seconds {

@@ -14,6 +14,7 @@ use crate::tx::Tx;
 pub struct CordonHost {
     /// Name or id.
     pub host: String,
+    /// True to cordon the host, false to uncordon it.
     pub cordoned: bool,
 }
 
@@ -33,11 +34,13 @@ impl CommandHandler for CordonHost {
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let host = resolve_host(tx.state(), &self.host)?.clone();
         let id = host.id;
-        // Uncordoning also ends a drain. If two machines have used this host's identity, it declares that the clone is gone.
+        // Uncordoning also ends a drain, which moves the host's runners away. It also clears `cloned`, the mark that two machines have
+        // used this host's identity: the operator declares that the clone is gone.
         let (draining, cloned) = (host.draining && self.cordoned, host.cloned && self.cordoned);
         if host.cordoned != self.cordoned {
             let kind = if self.cordoned { EventKind::HostCordoned } else { EventKind::HostUncordoned };
-            tx.host_event(kind, &host, "");
+            let reason = "";
+            tx.host_event(kind, &host, reason);
             tx.put_host(HostRecord { cordoned: self.cordoned, draining, cloned, ..host });
         }
         Ok(Success::host(id))
@@ -52,7 +55,8 @@ mod tests {
     #[test]
     fn cordoning_is_idempotent_and_reversible() {
         let mut lab = Lab::new();
-        lab.host("a", 4);
+        let slots = 4;
+        lab.host("a", slots);
         lab.cordon("a", true).unwrap();
         lab.cordon("a", true).unwrap();
         assert_eq!(lab.events_of(EventKind::HostCordoned), 1);

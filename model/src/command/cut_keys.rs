@@ -19,6 +19,7 @@ pub const CUT_KEYS_MAX: usize = 8192;
 /// Revokes the keys. A host that has no valid key left is removed too.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CutKeys {
+    /// Each key's hash, with the node, host or user that the key belongs to.
     pub keys: Vec<(SpkiHash, Actor)>,
 }
 
@@ -33,9 +34,9 @@ impl CommandHandler for CutKeys {
         }
         let (mut revoked, mut has_node_key) = (0, false);
         for (spki, identity) in &self.keys {
-            let known = tx.state().key(spki).cloned();
+            let stored = tx.state().key(spki).cloned();
             let Some(key) =
-                known.or_else(|| row_for_unknown_key(tx, *spki, identity)).filter(|key| !key.removed)
+                stored.or_else(|| row_for_unknown_key(tx, *spki, identity)).filter(|key| !key.removed)
             else {
                 continue;
             };
@@ -48,6 +49,7 @@ impl CommandHandler for CutKeys {
             }
         }
         if has_node_key {
+            // A removed node knows the key of the cluster's certificate authority (CA).
             mark_ca_exposed(tx);
         }
         tx.event(EventKind::KeysRevoked, &format!("{revoked} of {}", self.keys.len()));
@@ -60,7 +62,7 @@ impl CommandHandler for CutKeys {
 /// key of an unknown node or user admits nobody anyway.
 fn row_for_unknown_key(tx: &Tx<'_>, spki: SpkiHash, identity: &Actor) -> Option<KeyRecord> {
     let state = tx.state();
-    let known = match identity {
+    let needs_row = match identity {
         Actor::System => false,
         Actor::Node(id) => state.node(*id).is_some(),
         Actor::Host(id) => state.is_at(VERSION_6) || state.host(*id).is_some(),
@@ -68,7 +70,9 @@ fn row_for_unknown_key(tx: &Tx<'_>, spki: SpkiHash, identity: &Actor) -> Option<
     };
     let registered_at = tx.now();
     let identity = identity.clone();
-    known.then_some(KeyRecord { spki, identity, registered_at, token: None, removed: false, bearer: None })
+    // The caller marks the key as removed.
+    let key = KeyRecord { spki, identity, registered_at, token: None, removed: false, bearer: None };
+    needs_row.then_some(key)
 }
 
 const fn host_of(identity: &Actor) -> Option<HostId> {
@@ -104,12 +108,13 @@ mod tests {
         let mut lab = Lab::new();
         lab.create_project("web", 3).unwrap();
         let (a, b) = lab.two_hosts(4);
-        let (kept, _) = lab.placed(a, OnDisconnect::Keep, true);
+        let is_running = true;
+        let (runner, _) = lab.placed(a, OnDisconnect::Keep, is_running);
         let spki = lab.state.host(a).unwrap().spki;
         revoke(&mut lab, vec![(spki, Actor::Host(a))]).unwrap();
         assert_eq!(lab.state.host(a).unwrap().state, HostState::Removed);
         assert_eq!(admission(&lab.state, &spki, &Actor::Host(a)), Admission::Removed);
-        let record = lab.state.runner(kept).unwrap();
+        let record = lab.state.runner(runner).unwrap();
         assert_eq!((record.state, record.reason.as_str()), (RunnerState::Failed, "lost_with_host"));
         assert_ne!(lab.state.host(b).unwrap().state, HostState::Removed);
         revoke(&mut lab, vec![(spki, Actor::Host(a))]).unwrap();

@@ -1,5 +1,6 @@
-//! The replicated command `JoinSession` fixes a session's resume point: the position in the stored conversation from which a new epoch (one
-//! start of its runner) continues (rule S2 in docs/protocol.md). A node proposes it before the agent program starts.
+//! The replicated command `JoinSession` joins a new epoch of a session to the conversation so far. An epoch is one start of the session's
+//! runner. The command sets the resume point, which is the position in the stored conversation from which the epoch continues (rule S2 in
+//! docs/protocol.md). A node proposes it before the agent program, such as Claude Code, starts.
 
 use uuid::Uuid;
 
@@ -14,7 +15,7 @@ use crate::tx::Tx;
 pub struct JoinSession {
     pub session: Uuid,
     pub epoch: Epoch,
-    /// The end of the conversation that a majority of the nodes has stored.
+    /// The resume point: where the conversation ends, as far as a majority of the nodes has stored it.
     pub after: Option<Point>,
 }
 
@@ -25,13 +26,15 @@ impl CommandHandler for JoinSession {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let mut session = known_session(tx.state(), self.session)?.clone();
+        // The owner is the runner that currently runs the session.
         let owner = session.owner(tx.state()).filter(|owner| owner.epoch == Some(self.epoch));
         let Some(host) = owner.and_then(|owner| owner.host) else {
             return Err(Rejected::new(Code::Fenced, format!("epoch {} is over", self.epoch), ""));
         };
-        if session.resume_point.is_none_or(|joint| joint.epoch != self.epoch) {
+        if session.resume_point.is_none_or(|point| point.epoch != self.epoch) {
             session.resume_point =
                 Some(ResumePoint { epoch: self.epoch, host, after: self.after, at: tx.now() });
+            // The session has started, so a request to move it is obsolete, and so is the previous epoch's status.
             session.requested_host = None;
             session.summary.closed = false;
             session.summary.activity = "starting".into();

@@ -1,9 +1,10 @@
 //! The commands, which are the only way to change the replicated state. Each has its own file, and implements [`CommandHandler`] there. Its
 //! encoding in the Raft log is in `raft/src/record/commands.rs`.
 //!
-//! The cluster version determines which commands exist and what they do; an operator raises it after upgrading all nodes. The cluster
-//! remembers each recent request id with its reply in a dedup row, so that a retried request takes effect only once. The audit chain is the
-//! event log with each event hashed together with the previous one, which makes tampering detectable.
+//! This file uses three terms:
+//! - The *cluster version* determines which commands exist and what they do. An operator raises it after upgrading all nodes.
+//! - A *dedup row* holds a recent request id with its reply, so that a retried request takes effect only once.
+//! - The *audit chain* is the event log. Each event is hashed together with the previous one, which makes tampering detectable.
 
 // The `commands!` macro does not declare these, because rustfmt would then not find their files.
 mod add_channel;
@@ -126,10 +127,11 @@ pub(crate) trait CommandHandler {
         None
     }
 
-    /// Writes the command's arguments for the audit chain, if users can send it. It must not write secrets, nor keys, which mean nothing to
-    /// a reader.
+    /// Writes the command's arguments for the audit chain, if users can send it. It must not write secrets. It also leaves out
+    /// cryptographic keys, which mean nothing to a reader.
     fn audit_arguments(&self, _: &mut Arguments) {}
 
+    /// Carries out the command. `tx` reads the state and collects the changes and events.
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult;
 }
 
@@ -201,7 +203,7 @@ macro_rules! commands {
                 }
             }
 
-            /// The cluster version that it needs.
+            /// The first cluster version in which the command may be applied.
             #[must_use]
             pub const fn since(&self) -> u32 {
                 match self {
@@ -374,7 +376,7 @@ pub const VERSION_6: u32 = 6;
 /// The most entries per batch, so that the rows of one log entry make a database write of moderate size.
 pub const BATCH_MAX: usize = 1024;
 
-/// The hash of a command's name and payload (rule P25).
+/// The hash of a command's name and payload (rule P25). It is always `Some`, so that `payload_hash` can return it directly.
 pub(crate) fn hash<C: CommandHandler>(payload: &impl Serialize) -> Option<[u8; 32]> {
     Some(canonical::hash(&(C::NAME, payload)))
 }
@@ -406,6 +408,7 @@ impl Success {
         Self { reply: Reply::Token(id), stored: StoredReply::Token(id) }
     }
 
+    /// `queued` is the reason why the new runners wait, or empty if they can start.
     pub(crate) fn launched(runners: Vec<RunnerId>, queued: String) -> Self {
         let (kept, count) = ids_to_store(&runners);
         let stored = StoredReply::Launched { runners: kept, count, queued: queued.clone() };
@@ -418,7 +421,7 @@ impl Success {
     }
 }
 
-/// The ids that a dedup row keeps, and how many there are.
+/// The ids that a dedup row keeps, and the number of all runners. If there are too many runners, the row keeps only that number.
 fn ids_to_store(runners: &[RunnerId]) -> (Vec<RunnerId>, u32) {
     let count = u32::try_from(runners.len()).unwrap_or(u32::MAX);
     let kept = if runners.len() <= RUNNERS_KEPT { runners.to_vec() } else { Vec::new() };

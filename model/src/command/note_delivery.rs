@@ -6,15 +6,19 @@ use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6}
 use crate::reply::Reply;
 use crate::tx::Tx;
 
-/// This emits no event, because that event would have to be delivered in turn. It is safe to apply twice.
+/// Records a channel's progress. This emits no event, because that event would have to be delivered in turn. It is safe to apply
+/// twice.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NoteDelivery {
+    /// The channel's id.
     pub channel: String,
+    /// The position in the event log up to which everything is delivered or skipped.
     pub done: Cursor,
+    /// Where the message that is being sent ends, if there is one.
     pub sending: Option<Cursor>,
     /// Whether the cursor moved to `done` because a message was delivered, rather than because events were skipped.
     pub delivered: bool,
-    /// Why the last attempt failed; empty = it did not.
+    /// Why the last attempt failed, or empty if it did not fail.
     pub failure: String,
 }
 
@@ -25,6 +29,7 @@ impl CommandHandler for NoteDelivery {
     const NEEDS_TERM: bool = true;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
+        // The command is ignored if the channel was removed, or has already advanced further.
         if let Some(mut row) =
             tx.state().channel(&self.channel).filter(|row| row.progress.done <= self.done).cloned()
         {

@@ -14,13 +14,13 @@ use crate::row::Row;
 use crate::state::State;
 use crate::tx::Tx;
 
-/// How many reserved keys stay valid: enough for a month of daily backups. Agents accept a node restored from one of these automatically.
-/// An older backup can be restored too, but each host must then be told to accept it.
+/// How many reserved keys stay valid: enough for a month of daily backups. Agents automatically accept a node that is restored
+/// with one of these keys. An older backup can be restored too, but each host must then be told to accept its node.
 pub const RESERVED_MAX: usize = 32;
 
 /// Registers a key under the next node id; the private key goes only into the backup. Agents accept only nodes with registered keys
-/// (rule P18), so they must know the restored node's key in advance. A certificate from the CA is not enough, because a removed node knows
-/// the CA's key.
+/// (rule P18), so they must know the restored node's key in advance. A certificate from the cluster's certificate authority is
+/// not enough, because a removed node knows the authority's key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReserveNode {
     pub spki: SpkiHash,
@@ -34,13 +34,15 @@ impl CommandHandler for ReserveNode {
         let Some(cluster) = tx.state().cluster().cloned() else {
             return Err(Rejected::new(Code::NotInitialized, "there is no cluster here yet", ""));
         };
+        // A retry gets the id that is already reserved.
         if let Some(Actor::Node(id)) = reserved(tx.state(), &self.spki).map(|key| &key.identity) {
             return Ok(Success::done(Reply::Node(*id)));
         }
         let id = cluster.next_node;
         let next_node = NodeId(id.0.saturating_add(1));
         tx.put(Row::Cluster(Arc::new(ClusterRecord { next_node, ..cluster })));
-        register(tx, self.spki, Actor::Node(id), None)?;
+        let join_token = None;
+        register(tx, self.spki, Actor::Node(id), join_token)?;
         tx.event(EventKind::NodeReserved, &format!("node {id}, for whoever restores the backup"));
         revoke_oldest(tx);
         Ok(Success::done(Reply::Node(id)))
@@ -57,6 +59,7 @@ pub(crate) fn reserved<'a>(state: &'a State, spki: &SpkiHash) -> Option<&'a KeyR
     state.key(spki).filter(|key| is_reserved(state, key))
 }
 
+/// Revokes all but the newest [`RESERVED_MAX`] reserved keys. Node ids only grow, so the lowest are the oldest.
 fn revoke_oldest(tx: &mut Tx<'_>) {
     let reserved = tx.state().keys().filter(|key| is_reserved(tx.state(), key));
     let mut reserved: Vec<_> = reserved.cloned().collect();
@@ -80,6 +83,7 @@ mod tests {
         lab.user(Command::ReserveNode(ReserveNode { spki }))
     }
 
+    /// Lets a node with this key join by a new token.
     fn redeem(lab: &mut Lab, spki: SpkiHash) -> Result<Reply, Rejected> {
         let token = lab.token(Role::Node);
         let max_version = NEWEST_CLUSTER_VERSION;
@@ -98,6 +102,7 @@ mod tests {
         assert_eq!(lab.state.nodes().count(), 1, "nobody counts it as a member");
         let other = redeem(&mut lab, [51; 32]).unwrap();
         assert!(matches!(other, Reply::Redeemed { identity: Actor::Node(NodeId(3)), .. }), "{other:?}");
+        // A restore raises the incarnation, the number that tells the restored cluster from the old one.
         let raise = RaiseIncarnation { n: 2, nonce: [9; 16], reason: "restore".into() };
         lab.system(Command::RaiseIncarnation(raise)).unwrap();
         let restored = redeem(&mut lab, [50; 32]).unwrap();

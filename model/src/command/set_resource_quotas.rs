@@ -15,8 +15,8 @@ use crate::quota::{Quotas, Resource, check_amount};
 use crate::reply::{Code, Rejected, Reply};
 use crate::tx::Tx;
 
-/// Changes quotas that are checked at placement. For each amount, `None` leaves it unchanged and 0 removes the limit. Lowering a quota ends
-/// no runner.
+/// Changes the quotas that are checked when a runner is placed on a host. For each amount, `None` leaves it unchanged and 0 removes the
+/// limit. Lowering a quota ends no runner.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct SetResourceQuotas {
     /// The project whose quotas to change, or `None` for the global quotas.
@@ -25,7 +25,8 @@ pub struct SetResourceQuotas {
     pub runners: Option<u64>,
     pub cpu_milli: Option<u64>,
     pub memory_bytes: Option<u64>,
-    /// The configuration section, if the change comes from there; see [`ClusterRecord::configured_quotas`].
+    /// The text of the `quotas` section, if the change comes from the configuration. It is stored in
+    /// [`ClusterRecord::configured_quotas`], so that a leader notices when the section changes.
     pub configured: Option<String>,
 }
 
@@ -41,13 +42,13 @@ impl SetResourceQuotas {
     /// An amount is out of bounds.
     pub fn check(&self) -> Result<(), Rejected> {
         if self.project.is_some() && self.runners.is_some() {
-            let next = "give a number of runners";
-            return Err(Rejected::bad_argument("runners", "a project always has a quota of runners", next));
+            let hint = "give a number of runners";
+            return Err(Rejected::bad_argument("runners", "a project always has a quota of runners", hint));
         }
         self.changes().try_for_each(|(resource, amount)| check_amount(resource, amount))
     }
 
-    fn changed(&self, before: Quotas) -> Quotas {
+    fn applied_to(&self, before: Quotas) -> Quotas {
         Quotas {
             runners: self.runners.unwrap_or(before.runners),
             cpu_milli: self.cpu_milli.unwrap_or(before.cpu_milli),
@@ -56,11 +57,11 @@ impl SetResourceQuotas {
     }
 
     /// The texts of the events. They are stored and must never change, so they use plain numbers instead of formatted units.
-    fn reasons(&self, before: Quotas) -> Vec<String> {
-        let reason = |(resource, amount): (Resource, u64)| {
+    fn event_texts(&self, before: Quotas) -> Vec<String> {
+        let text = |(resource, amount): (Resource, u64)| {
             format!("{} {} -> {amount}", resource.name().replace('-', "_"), before.of(resource))
         };
-        self.changes().map(reason).collect()
+        self.changes().map(text).collect()
     }
 }
 
@@ -87,10 +88,10 @@ impl CommandHandler for SetResourceQuotas {
         self.check()?;
         if let Some(name) = &self.project {
             let project = known_project(tx.state(), name)?.clone();
-            for reason in self.reasons(project.quotas()) {
-                tx.project_event(EventKind::QuotaSet, name, &reason);
+            for text in self.event_texts(project.quotas()) {
+                tx.project_event(EventKind::QuotaSet, name, &text);
             }
-            let Quotas { cpu_milli, memory_bytes, .. } = self.changed(project.quotas());
+            let Quotas { cpu_milli, memory_bytes, .. } = self.applied_to(project.quotas());
             tx.put(
                 ProjectRecord { max_cpu_milli: cpu_milli, max_memory_bytes: memory_bytes, ..project }.into(),
             );
@@ -99,10 +100,10 @@ impl CommandHandler for SetResourceQuotas {
         let cluster = tx.state().cluster().cloned();
         let mut cluster: ClusterRecord =
             cluster.ok_or_else(|| Rejected::new(Code::NotInitialized, "there is no cluster yet", ""))?;
-        for reason in self.reasons(cluster.quotas) {
-            tx.event(EventKind::QuotaSet, &reason);
+        for text in self.event_texts(cluster.quotas) {
+            tx.event(EventKind::QuotaSet, &text);
         }
-        cluster.quotas = self.changed(cluster.quotas);
+        cluster.quotas = self.applied_to(cluster.quotas);
         if let Some(configured) = &self.configured {
             cluster.configured_quotas = truncate_text(configured);
         }

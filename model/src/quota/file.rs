@@ -1,6 +1,6 @@
-//! The limits that a launch brings along: those in the project's `.stratavore.yaml` (the file), and `--token-limit`. The launch command
-//! validates them here, and turns the token limits into budgets. A budget's scope names whose spending it counts, such as `global` or
-//! `project:NAME`.
+//! The limits that a launch brings along: `--token-limit`, and those in the project's `.stratavore.yaml`, here called "the file". The
+//! launch command validates them here, and turns the token limits into budgets. Tokens are those of a language model. A budget's scope
+//! names whose spending it counts, such as `global` or `project:NAME`.
 
 use serde::Serialize;
 use uuid::Uuid;
@@ -17,10 +17,11 @@ use crate::tx::Tx;
 
 const TEXT_BYTES_MAX: usize = 256;
 
-/// The content of `.stratavore.yaml` at a launch; 0 and empty = not set.
+/// The content of `.stratavore.yaml` at a launch. A 0 or an empty text means that the value is not set.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct ProjectFile {
     pub quotas: Quotas,
+    /// The setting `max_tokens_per_day`.
     pub tokens_per_day: u64,
     pub description: String,
     /// Claude Code's model, unless the launch names another.
@@ -36,7 +37,7 @@ pub fn file_scope(project: &str) -> String {
 }
 
 impl RunnerSpec {
-    /// Whether the runner runs an agent program. Only then are its tokens counted.
+    /// Whether the runner runs an agent program, such as Claude Code. Only then are its tokens counted.
     #[must_use]
     pub fn has_agent(&self) -> bool {
         self.session.as_ref().is_some_and(|session| session.agent != "command")
@@ -51,6 +52,7 @@ impl RunnerSpec {
     /// Whether `file` was read for this launch, rather than inherited from the session that it forks or resumes.
     fn has_read_file(&self) -> bool {
         self.session.as_ref().is_none_or(|session| {
+            // The origin is what a session is copied from. Its `scope` is its name in the store, which is a UUID if it is a session.
             let inherits = |scope: &str| session.resumes || scope.parse::<Uuid>().is_ok();
             session.workspace != Workspace::Scratch
                 && !session.origin.as_ref().is_some_and(|origin| inherits(&origin.scope))
@@ -58,6 +60,7 @@ impl RunnerSpec {
     }
 }
 
+/// Validates a launch's token limit and its copy of the file.
 pub(super) fn check(spec: &RunnerSpec) -> Result<(), Rejected> {
     if spec.token_limit > 0 && !spec.has_agent() {
         let message = "a token limit needs an agent: the tokens of a plain command are not counted";
@@ -68,24 +71,27 @@ pub(super) fn check(spec: &RunnerSpec) -> Result<(), Rejected> {
         return Err(Rejected::bad_argument("spec.token_limit", message, "for no limit leave it out"));
     }
     let Some(file) = &spec.file else { return Ok(()) };
-    let wrong = |why: &str| {
+    let bad_file = |why: &str| {
         Rejected::bad_argument("spec.file", format!(".stratavore.yaml: {why}"), "correct that file")
     };
     let is_line = |text: &String| text.len() <= TEXT_BYTES_MAX && !text.contains(char::is_control);
     if !is_line(&file.description) || !is_line(&file.model) {
-        return Err(wrong(&format!("description and model are one line of {TEXT_BYTES_MAX} bytes at most")));
+        let why = format!("description and model are one line of {TEXT_BYTES_MAX} bytes at most");
+        return Err(bad_file(&why));
     }
-    let mut amounts = Resource::ALL.into_iter();
-    amounts.try_for_each(|it| check_amount(it, file.quotas.of(it))).map_err(|refused| wrong(&refused.message))
+    Resource::ALL
+        .into_iter()
+        .try_for_each(|resource| check_amount(resource, file.quotas.of(resource)))
+        .map_err(|refused| bad_file(&refused.message))
 }
 
 /// Creates the budgets that a new runner asks for, and stores the runner's copy of the file in the project's row.
 pub(crate) fn record_launch(tx: &mut Tx<'_>, runner: &RunnerRecord) {
-    let (spec, is_read) = (&*runner.spec, runner.spec.has_read_file());
+    let (spec, has_read_file) = (&*runner.spec, runner.spec.has_read_file());
     if let Some(project) = tx.state().project(&runner.project)
         && project.file != spec.file
         && project.path == spec.workdir
-        && is_read
+        && has_read_file
     {
         tx.put(ProjectRecord { file: spec.file.clone(), ..project.clone() }.into());
     }
@@ -102,10 +108,11 @@ pub(crate) fn record_launch(tx: &mut Tx<'_>, runner: &RunnerRecord) {
     }
     if let Some(amount) = spec.file.as_ref().map(|file| file.tokens_per_day).filter(|amount| *amount > 0) {
         let new = new_budget(tx, runner, amount);
-        let before = budgets(tx.state(), Some(&new.scope)).find(|it| it.key() == new.key()).cloned();
+        let before = budgets(tx.state(), Some(&new.scope)).find(|old| old.key() == new.key()).cloned();
         match before {
             None => put(tx, new),
-            Some(before) if is_read && before.amount != amount => {
+            Some(before) if has_read_file && before.amount != amount => {
+                // `warned` is the highest percentage that was warned of. A raised limit starts its warnings again.
                 let warned = if before.amount > amount { before.warned } else { 0 };
                 put(tx, Budget { amount, warned, wanted: 0, ..before });
             }
@@ -125,6 +132,7 @@ fn new_budget(tx: &Tx<'_>, runner: &RunnerRecord, amount: u64) -> Budget {
         action: Action::Park,
         time_zone: time_zone_of(tx.state(), &runner.project).to_owned(),
         window: Window { since: tx.now().minus(DAY_MS), until: tx.now() },
+        // The log position of this entry.
         opened: tx.epoch(),
         spent: 0,
         granted: 0,

@@ -2,9 +2,9 @@
 //! tokens and millionths of a dollar. Hosts price their requests and nodes compute the ends of periods, so this crate needs no price list
 //! and no calendar.
 //!
-//! A host counts a runner's usage in a ledger, and reports the ledger's running totals. A meter is the row with the usage and grants of one
-//! epoch (one start) of a session. A grant is a part of a budget that a host may spend without asking again. The bill sums all usage by
-//! day.
+//! A host counts a runner's usage in a *ledger*, and reports the ledger's running totals. A *grant* is a part of a budget that a host may
+//! spend without asking again. An *epoch* is one start of a session, and a *meter* is the row with the usage and grants of one epoch. The
+//! *bill* sums all usage by day. An *account* is a login at a model provider.
 
 mod budget;
 mod settle;
@@ -28,14 +28,14 @@ use crate::row::Row;
 use crate::state::State;
 use crate::time::{DAY_MS, Millis};
 
-/// A meter is kept for longer than this after its last report. So if a total is more recent than this and has no meter, it cannot have been
-/// charged before.
+/// A meter is kept for longer than this after its last report. So a reported total that is younger than this, and has no meter, cannot
+/// have been charged before.
 pub(crate) const REPLAY_MS: u64 = 30 * DAY_MS;
 /// How long other sessions obey a provider's rate limit that one session has hit. A limit of several days may end early when someone pays,
 /// so they try again after this time.
 pub const SHARED_WAIT_MS: u64 = 3_600_000;
 
-/// Sums over requests.
+/// Sums over model requests. The four fields after `requests` count tokens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 pub struct Usage {
     pub requests: u64,
@@ -83,6 +83,7 @@ pub struct Cost {
 pub struct Item {
     pub model: String,
     pub account: String,
+    /// Whether a subscription covers the usage.
     pub subscription: bool,
     /// The provider gave no token count, so the usage is an estimate.
     pub estimated: bool,
@@ -103,8 +104,9 @@ pub struct Reading {
 pub struct Grant {
     /// The [`Budget::key`] of the budget that it comes from.
     pub budget: String,
-    /// The grant is invalid once [`Budget::opened`] differs from this.
+    /// The log position at which the budget's period began. The grant is invalid once [`Budget::opened`] differs from this.
     pub opened: Epoch,
+    /// How much of the grant is not spent yet, in the budget's unit.
     pub left: u64,
 }
 
@@ -126,15 +128,16 @@ pub struct Meter {
     pub refusal: String,
     /// Whether the refused model request must fail instead of waiting.
     pub stop: bool,
+    /// Whether the session's program and all its requests have ended.
     pub closed: bool,
     pub changed_at: Millis,
-    /// The cost of the model request that a budget has too little left for.
+    /// The cost of the model request that was refused because a budget has too little left.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refused: Option<Cost>,
 }
 
 impl Meter {
-    /// Whether its program may still run.
+    /// Whether the session's program may still run in this epoch.
     #[must_use]
     pub fn is_live(&self, state: &State) -> bool {
         let runner = self.runner.and_then(|id| state.runner(id));
@@ -162,7 +165,7 @@ impl Charge {
         format!("charge\0{day:012}\0{project}\0{person}\0{host}\0{}\0{}\0{flags}", item.model, item.account)
     }
 
-    /// This charge added to the bill's existing line.
+    /// Returns the sum of this charge and the bill's existing line with the same key, if there is one.
     pub(crate) fn added_to_bill(self, state: &State) -> Self {
         match state.spending(&self.key()) {
             Some(Spending::Charge(before)) => Self { usage: self.usage.plus(before.usage), ..self },
@@ -187,7 +190,7 @@ pub struct Limit {
 pub struct LimitWindow {
     pub name: String,
     pub percent_left: u32,
-    /// 0 = not known.
+    /// 0 if it is not known.
     pub resets_at: Millis,
 }
 
@@ -231,6 +234,7 @@ fn meter_key(session: Uuid, epoch: Epoch) -> String {
     format!("meter\0{session}\0{epoch}")
 }
 
+/// Defines functions that iterate over the rows of one kind. `only` selects those whose key continues with that value.
 macro_rules! ranges {
     ($($(#[$doc:meta])* $name:ident $kind:ident $prefix:literal,)*) => {
         $($(#[$doc])*
@@ -261,7 +265,8 @@ pub fn charges(state: &State) -> impl Iterator<Item = &Charge> {
     })
 }
 
-/// The bill's lines for some days. It holds the rows by `Arc`, so the caller can release the state before summing them and delays no entry.
+/// The bill's lines for some days. It holds the rows by `Arc`, so the caller can release the state before summing them. The
+/// summing then does not delay the applying of log entries.
 #[derive(Debug)]
 pub struct Bill(Vec<Arc<Spending>>);
 

@@ -1,6 +1,6 @@
-//! The digest: a hash over all rows, by which nodes check that their states are equal (rule P24 in docs/protocol.md). It is the sum of the
-//! rows' SHA-256 hashes modulo 2^256. So the order of rows does not matter, and a changed row is handled by subtracting its old hash and
-//! adding the new one.
+//! The digest: a hash over all rows (records) of the replicated state, by which nodes check that their states are equal (rule P24 in
+//! docs/protocol.md). It is the sum of the rows' SHA-256 hashes modulo 2^256. So the order of rows does not matter, and a changed row is
+//! handled by subtracting its old hash and adding the new one.
 
 use std::collections::BTreeMap;
 
@@ -10,6 +10,7 @@ use crate::row::{Row, RowKey};
 /// What a row adds to the sum: its SHA-256, the lowest word first.
 type HashWords = [u64; 4];
 
+/// The sum of the hashes, as a 256-bit number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Digest(HashWords);
 
@@ -71,27 +72,27 @@ impl LazyDigest {
         self.digest.subtract(row);
     }
 
-    /// Records that a row has changed from `before` to `now`.
-    pub(super) fn changed(&mut self, key: &RowKey, before: Option<Row>, now: Option<&Row>) {
+    /// Records that a row has changed from `before` to `after`. `None` means that the row does not exist.
+    pub(super) fn changed(&mut self, key: &RowKey, before: Option<Row>, after: Option<&Row>) {
         if self.outdated.contains_key(key) {
             return;
         }
         match before {
             Some(before) => drop(self.outdated.insert(key.clone(), before)),
-            None => now.into_iter().for_each(|row| self.add_row(row)),
+            None => after.into_iter().for_each(|row| self.add_row(row)),
         }
     }
 
     /// Applies all pending changes to the digest; `get` returns a row's current content.
     pub(super) fn flush(&mut self, get: impl Fn(&RowKey) -> Option<Row>) {
         for (key, before) in std::mem::take(&mut self.outdated) {
-            let now = get(&key);
-            if now.as_ref() == Some(&before) {
+            let after = get(&key);
+            if after.as_ref() == Some(&before) {
                 continue;
             }
             self.digest.subtract_words(self.cached_hashes.remove(&key).unwrap_or_else(|| words(&before)));
-            if let Some(now) = now {
-                let words = words(&now);
+            if let Some(after) = after {
+                let words = words(&after);
                 self.digest.add_words(words);
                 self.cached_hashes.insert(key, words);
             }
@@ -139,16 +140,16 @@ mod tests {
 
     #[test]
     fn order_does_not_matter_and_subtracting_undoes() {
-        let (mut there, mut back) = (Digest::default(), Digest::default());
+        let (mut forward, mut backward) = (Digest::default(), Digest::default());
         for now in 0..100 {
-            there.add(&row(now));
-            back.add(&row(99 - now));
+            forward.add(&row(now));
+            backward.add(&row(99 - now));
         }
-        assert_eq!(there, back);
+        assert_eq!(forward, backward);
         for now in 0..100 {
-            there.subtract(&row(now));
+            forward.subtract(&row(now));
         }
-        assert_eq!(there, Digest::default());
+        assert_eq!(forward, Digest::default());
     }
 
     #[test]
@@ -172,6 +173,7 @@ mod tests {
         assert_eq!(lazy_digest.value(get), expected.value());
         lazy_digest.flush(get);
         assert_eq!(lazy_digest.value(get), expected.value());
+        // The row changes from 5 to 7 and back, with a flush after each change.
         for now in [7, 5] {
             lazy_digest.changed(&key, Some(row(12 - now)), Some(&row(now)));
             lazy_digest.flush(|_| Some(row(now)));

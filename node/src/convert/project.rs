@@ -12,9 +12,10 @@ pub(crate) fn to_proto(record: &ProjectRecord, state: &State) -> v1::Project {
     let (name, file) = (&record.name, record.file.as_deref().cloned().unwrap_or_default());
     let [slots, cpu_milli, memory_bytes] = state.reserved(name).map(saturating_u64);
     let runners = saturating_u64(state.quota_use(Some(name))[Resource::Runners as usize]);
+    // A quota's scope says where it is set: on the project, or in the project's file.
     let mut all_quotas = quotas(state, "project", Some(name), record.quotas());
-    // A runner counts against the project's runner quota, the first in the list, from its admission on, even before it has a host.
-    all_quotas.iter_mut().take(1).for_each(|runners| runners.used = state.admitted(name).into());
+    // The first quota in the list is the project's number of runners. It counts every admitted runner, even one that has no host yet.
+    all_quotas.iter_mut().take(1).for_each(|quota| quota.used = state.admitted(name).into());
     all_quotas.extend(token_quota(state, "project", &format!("project:{name}")));
     all_quotas.extend(quotas(state, "file", Some(name), file.quotas));
     all_quotas.extend(
@@ -44,17 +45,19 @@ pub(crate) fn global_quotas(state: &State) -> Vec<v1::Quota> {
         .collect()
 }
 
+/// The quotas in `limits` that are set, each with its use by `project`, or by all projects if that is `None`.
 fn quotas(state: &State, scope: &str, project: Option<&ProjectName>, limits: Quotas) -> Vec<v1::Quota> {
     let used = state.quota_use(project).map(saturating_u64);
-    let quota = |it: Resource| v1::Quota {
-        name: it.name().into(),
+    let quota = |resource: Resource| v1::Quota {
+        name: resource.name().into(),
         scope: scope.into(),
-        limit: limits.of(it),
-        used: used[it as usize],
+        limit: limits.of(resource),
+        used: used[resource as usize],
     };
     Resource::ALL.into_iter().map(quota).filter(|quota| quota.limit > 0).collect()
 }
 
+/// The daily token budget of `budget_scope`, if there is one, presented as a quota of `scope`.
 fn token_quota(state: &State, scope: &str, budget_scope: &str) -> Option<v1::Quota> {
     let budget = quota::tokens_per_day(state, budget_scope)?;
     Some(v1::Quota {

@@ -20,6 +20,7 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct NodeNotes {
     node: NodeId,
     raft: Handle,
+    /// The kind and text of each note that is not committed yet, oldest first.
     pending: VecDeque<(NodeNote, String)>,
 }
 
@@ -28,6 +29,7 @@ impl NodeNotes {
         Self { node, raft, pending: VecDeque::new() }
     }
 
+    /// Queues a note. If the queue is full, the oldest note is dropped.
     pub(crate) fn add(&mut self, what: NodeNote, text: String) {
         self.pending.push_back((what, text));
         while self.pending.len() > PENDING_MAX {
@@ -43,14 +45,14 @@ impl NodeNotes {
             let entry = Entry { actor, request_id: None, at: id::now(), term: None, command };
             match tokio::time::timeout(PROPOSE_TIMEOUT, self.raft.propose(entry)).await {
                 Ok(Ok(applied)) => {
-                    // The cluster refuses notes until its upgrade from the first release is finalized.
+                    // A cluster that still runs at the version of the first release refuses notes. Such a note is dropped.
                     if let Some(refusal) = applied.reply.rejected() {
                         tracing::debug!(%refusal, "this node's status report was not committed");
                     }
                     self.pending.pop_front();
                 }
                 Ok(Err(error)) => return tracing::debug!(%error, "a note waits"),
-                Err(_) => return,
+                Err(_timed_out) => return,
             }
         }
     }

@@ -1,19 +1,22 @@
-//! Checks the host and the TLS settings for Postgres and RabbitMQ. In each function, `section` is the
-//! server's configuration section, which the error messages name.
+//! Checks the host name and the TLS settings of the Postgres and RabbitMQ servers to which the cluster exports
+//! its events. In each function, `section` is the name of that server's section in the node's configuration.
+//! The error messages mention it.
 
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
 use crate::history::error::HistoryError;
 
-/// Refuses a `host` that is a URL or a connection string. The error does not repeat it, since it may contain
-/// a password.
+/// Refuses a `host` that is a URL or a connection string. The error does not repeat the value, since that
+/// may contain a password.
 pub(crate) fn check_host(section: &str, host: &str) -> Result<(), HistoryError> {
     let is_socket = host.starts_with('/');
+    // An IPv6 address has several colons.
     let has_port = host.matches(':').count() == 1;
     if is_socket || !(has_port || host.contains(['@', '/', '=', ' '])) {
         return Ok(());
     }
+    // A stalled error is one that only a person can resolve.
     Err(HistoryError::stalled(
         format!("{section}.host holds more than a host name or an address"),
         format!("write the host alone there, and the rest into {section}.port, .user and .password"),
@@ -29,6 +32,7 @@ pub(crate) async fn read_ca(section: &str, file: &str) -> Result<String, History
         )
     };
     let bytes = tokio::fs::read(file).await.map_err(|error| unusable(error.to_string()))?;
+    // Some editors begin a file with a byte order mark.
     let text = String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').to_owned();
     CertificateDer::from_pem_slice(text.as_bytes())
         .map_err(|_| unusable("it holds no certificate".to_owned()))?;
@@ -39,7 +43,7 @@ pub(crate) async fn read_ca(section: &str, file: &str) -> Result<String, History
 /// because both drivers wrap the rustls error in several layers.
 pub(crate) fn bad_certificate(section: &str, server: &str, error: &str) -> Option<HistoryError> {
     let (_, cause) = error.split_once("invalid peer certificate: ")?;
-    let (why, next) = if cause.contains("UnsupportedCertVersion") {
+    let (why, next_step) = if cause.contains("UnsupportedCertVersion") {
         (
             "its certificate is X.509 v1",
             "give it a v3 certificate: `openssl x509 -req -extfile FILE`, with a subjectAltName in FILE"
@@ -55,7 +59,7 @@ pub(crate) fn bad_certificate(section: &str, server: &str, error: &str) -> Optio
     } else {
         (cause, format!("give it a current certificate whose subjectAltName has the value of {section}.host"))
     };
-    Some(HistoryError::new(format!("no TLS with {server}: {why}"), next))
+    Some(HistoryError::new(format!("no TLS with {server}: {why}"), next_step))
 }
 
 #[cfg(test)]

@@ -32,19 +32,25 @@ const WRITE_BATCH: usize = 64;
 /// admitted the host.
 pub(crate) struct AcceptedAgent {
     pub(crate) host: HostId,
+    /// The identity and key in the agent's certificate.
     pub(crate) peer: Peer,
+    /// The number that the agent gave this connection. A higher number replaces a lower one.
     pub(crate) connection: u64,
     pub(crate) host_epoch: Epoch,
     /// The runner starts (runner and epoch) that the hello listed. The agent needs no new start request for
     /// them.
     pub(crate) known_starts: BTreeSet<(RunnerId, Epoch)>,
+    /// The runner reports in the hello that are now committed.
     pub(crate) acknowledged: Vec<ObservedKey>,
 }
 
 /// The parts of the node that handle messages from agents.
 pub(crate) struct Upstream {
+    /// Takes the agents' reports about their runners, and commits them.
     pub(crate) ingest: IngestHandle,
+    /// Passes lease renewals, the hosts' signs of life, to the leader.
     pub(crate) renewals: RenewalHandle,
+    /// Renews the agents' certificates.
     pub(crate) issuer: Issuer,
     pub(crate) counted: EventMetrics,
 }
@@ -54,7 +60,9 @@ pub(crate) struct AgentLink {
     pub(crate) quic: quinn::Connection,
     pub(crate) send: quinn::SendStream,
     pub(crate) reader: FrameReader<quinn::RecvStream>,
+    /// What the agent's hello has established.
     pub(crate) greeted: AcceptedAgent,
+    /// Its token is cancelled when the host is removed from the cluster.
     pub(crate) registration: ConnectionGuard,
     pub(crate) hub: Hub,
 }
@@ -77,9 +85,9 @@ enum LinkEnd {
 }
 
 impl AgentLink {
-    /// Serves the agent until either side ends it.
+    /// Serves the agent until either side ends the link. `dispatch` reaches the task that sends agents their instructions.
     pub(crate) async fn run(self, dispatch: &DispatchHandle, upstream: Upstream, stop: &CancellationToken) {
-        let Self { quic, send, mut reader, greeted, registration: place, hub } = self;
+        let Self { quic, send, mut reader, greeted, registration, hub } = self;
         let (handle, queue) = hub.link(greeted.host, greeted.connection, quic.clone());
         if !hub.register(&handle) {
             quic.close(close::REPLACED.into(), b"a newer connection of this host is open");
@@ -100,8 +108,8 @@ impl AgentLink {
         let end = tokio::select! {
             end = read_loop(&mut reader, &handle, &agent, &upstream) => end,
             end = writer.run() => end,
-            cut = handle.close_requested() => LinkEnd::Cut(cut),
-            () = place.token().cancelled() => LinkEnd::Cut(CloseReason::Removed),
+            reason = handle.close_requested() => LinkEnd::Cut(reason),
+            () = registration.token().cancelled() => LinkEnd::Cut(CloseReason::Removed),
             () = stop.cancelled() => LinkEnd::Cut(CloseReason::Stopping),
         };
         // Remove the link from the hub first, so that other tasks stop queueing frames for it.
@@ -168,8 +176,8 @@ impl Writer {
             if let Err(end) = self.flush().await {
                 return end;
             }
-            // Free the buffer so that idle links use little memory. The `Welcome` message alone takes
-            // kilobytes.
+            // Free the buffer so that idle links use little memory. The `Welcome` message, which answers the
+            // hello, alone takes kilobytes.
             self.bytes = BytesMut::new();
         }
     }
@@ -206,7 +214,7 @@ impl Writer {
 
 /// Closes the connection. If this node ended the link, it first sends the agent the reason.
 async fn close_connection(quic: &quinn::Connection, writer: &mut Writer, end: LinkEnd, host: HostId) {
-    let (code, last) = match end {
+    let (code, last_message) = match end {
         LinkEnd::Gone(reason) => {
             tracing::info!(%host, %reason, "agent gone");
             quic.close(close::ENDED.into(), b"");
@@ -217,20 +225,20 @@ async fn close_connection(quic: &quinn::Connection, writer: &mut Writer, end: Li
             quic.close(close::PROTOCOL.into(), reason.as_bytes());
             return;
         }
-        LinkEnd::Cut(cut) => close_notice(cut),
+        LinkEnd::Cut(reason) => close_notice(reason),
     };
     tracing::info!(%host, code, "agent's connection is closed from this side");
-    tokio::time::timeout(CLOSE_TIMEOUT, writer.finish(last)).await.ok();
+    tokio::time::timeout(CLOSE_TIMEOUT, writer.finish(last_message)).await.ok();
     quic.close(code.into(), b"");
 }
 
 /// The QUIC close code and the final message for each reason to close a link.
-fn close_notice(cut: CloseReason) -> (u32, Option<node_message::Message>) {
+fn close_notice(close_reason: CloseReason) -> (u32, Option<node_message::Message>) {
     let go_away = |code: &str, reason: &str| {
         let (reason, code) = (reason.to_owned(), code.to_owned());
         Some(node_message::Message::GoAway(v1::GoAway { reason, code }))
     };
-    match cut {
+    match close_reason {
         CloseReason::Removed => {
             let reason = "the host was removed from the cluster".to_owned();
             (close::REMOVED, Some(node_message::Message::Removed(v1::Removed { reason })))

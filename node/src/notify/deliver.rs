@@ -30,10 +30,12 @@ const PAGES_MAX: usize = 16;
 struct Channel {
     /// The channel's settings. The progress in this copy is outdated; `outbox` has the current one.
     row: ChannelRecord,
+    /// The channel's owner with their roles, which decide what the channel may report.
     person: Person,
     outbox: Outbox,
     /// The time and id of each open question that this channel reports, oldest first.
     open_questions: Vec<(Millis, String)>,
+    /// The task that is sending a message, if any.
     attempt: Option<AbortHandle>,
     /// The result of the last attempt, until [`Delivery::send`] passes it to the outbox.
     outcome: Option<Result<(), ServiceError>>,
@@ -45,7 +47,7 @@ impl Drop for Channel {
     }
 }
 
-/// The fields of an open question that determine which channels report it.
+/// A question that an agent program has asked and nobody has answered, with the fields that determine which channels report it.
 struct OpenQuestion {
     asked_at: Millis,
     id: String,
@@ -53,7 +55,9 @@ struct OpenQuestion {
     started_by: Actor,
 }
 
+/// The state of the loop.
 struct Delivery {
+    /// The Raft term in which this node leads, with the means to read the state and to propose commands.
     term: Term,
     notifier: Notifier,
     started_at: Instant,
@@ -61,7 +65,7 @@ struct Delivery {
     attempts: JoinSet<Result<(), ServiceError>>,
     /// The Raft index at which the channels were last copied from the state. Nothing is copied again while the state stays there.
     channels_index: Option<u64>,
-    /// The same for the channels' open questions.
+    /// The Raft index at which the channels' open questions were last copied.
     questions_index: Option<u64>,
 }
 
@@ -128,14 +132,14 @@ impl Delivery {
         }
     }
 
-    /// Copies new and removed channels and their owners' roles from the state. A channel that was replaced has a new key, and starts
-    /// again at its committed cursor.
+    /// Copies new and removed channels and their owners' roles from the state. A channel that was replaced has a new `secret_key`, which
+    /// signs the links in its messages. Such a channel starts again at its committed cursor.
     fn refresh_channels(&mut self) {
         let index = Some(self.applied_index());
         if index == self.channels_index {
             return;
         }
-        // The questions that a channel reports depend on its owner's roles, and a new channel has none yet.
+        // The questions that a channel reports depend on its owner's roles, and a new channel has no questions yet.
         (self.channels_index, self.questions_index) = (index, None);
         let channels = &mut self.channels;
         self.term.raft.read(|state| {
@@ -175,10 +179,10 @@ impl Delivery {
         self.questions_index = Some(index);
         for channel in self.channels.values_mut() {
             let (preferences, person) = (&channel.row.preferences, &channel.person);
-            let own = questions
+            let reported = questions
                 .iter()
                 .filter(|open| person.reports_question(preferences, &open.project, &open.started_by));
-            channel.open_questions = own.map(|open| (open.asked_at, open.id.clone())).collect();
+            channel.open_questions = reported.map(|open| (open.asked_at, open.id.clone())).collect();
         }
     }
 
@@ -204,11 +208,11 @@ impl Delivery {
                     has_more |= is_full;
                 }
                 Err(EventError::Trimmed { .. }) => {
-                    let Ok(Some(cut)) = raft.events_trimmed_upto() else { continue };
-                    // Queue the id of a trimmed event. Reading it fails when the message is composed, and the message then says that
-                    // events are missing.
-                    let gap = QueuedEvent { event: cut, priority: Priority::High, question: None };
-                    channels_there.for_each(|channel| channel.outbox.extend(cut, [gap.clone()]));
+                    let Ok(Some(trimmed)) = raft.events_trimmed_upto() else { continue };
+                    // The log has deleted events that these channels had not read. Queue the id of the last of them. Reading it fails
+                    // when the message is composed, and the message then says that events are missing.
+                    let gap = QueuedEvent { event: trimmed, priority: Priority::High, question: None };
+                    channels_there.for_each(|channel| channel.outbox.extend(trimmed, [gap.clone()]));
                     has_more = true;
                 }
                 Err(error) => tracing::warn!(%error, "events cannot be read for notifications"),
@@ -217,6 +221,7 @@ impl Delivery {
         has_more
     }
 
+    /// Passes the outcomes of finished attempts to the outboxes, and starts an attempt for each channel that has a message due.
     fn send(&mut self) {
         let (term, notifier) = (&self.term, &self.notifier);
         let (elapsed, now) = (self.started_at.elapsed(), term.now());
@@ -230,6 +235,7 @@ impl Delivery {
                 } else {
                     Priority::Min
                 },
+                // The most events that one message may hold.
                 joined_max: service::joined_max(channel.row.destination.service),
                 remind_after_ms: if classify::wants_questions(preferences) {
                     preferences.remind_after_ms
@@ -287,7 +293,8 @@ fn open_questions(state: &State) -> Vec<OpenQuestion> {
 }
 
 /// Builds the command that records a channel's progress. `done` is the cursor up to which everything is delivered, and `sending` is where
-/// the message in flight ends.
+/// the message in flight ends. `delivered` says whether a message has just been delivered. `failure` is why the last attempt failed, or
+/// empty.
 fn progress_command(
     row: &ChannelRecord,
     done: Cursor,
@@ -309,7 +316,9 @@ struct Attempt {
     term: Term,
     notifier: Notifier,
     row: ChannelRecord,
+    /// The cursor up to which everything was delivered before this attempt.
     done: Cursor,
+    /// The events that the message reports.
     batch: Batch,
 }
 
@@ -319,6 +328,7 @@ impl Attempt {
         let progress = self.term.raft.read(|state| state.channel(&row.id).map(|row| row.progress.clone()));
         let progress = progress.unwrap_or_default();
         let failure = progress.failure.map(|failure| failure.why).unwrap_or_default();
+        // Record where the message ends before sending it, so that a new leader knows which message was in flight.
         if progress.sending != Some(end) {
             self.commit(progress_command(row, self.done, Some(end), false, &failure)).await;
         }
@@ -349,6 +359,7 @@ impl Attempt {
         }
     }
 
+    /// Reads the batch's events from the event log, and composes the message.
     fn message(&self) -> Result<Option<Message>, EventError> {
         let read = |id: &EventId| -> Result<Option<RecordedEvent>, EventError> {
             Ok(self.term.raft.events_upto(*id, 1)?.pop().filter(|event| event.id == *id))

@@ -22,6 +22,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct Discovery {
     pub(crate) me: NodeId,
     pub(crate) raft: Handle,
+    /// Opens this node's connections to other nodes, and knows which nodes it has failed to reach.
     pub(crate) dialer: Dialer,
     /// Where this node's raft port is now, `HOST:PORT`.
     pub(crate) own_address: String,
@@ -64,22 +65,24 @@ impl Discovery {
     }
 }
 
+/// Each node of the cluster with its recorded Raft address.
 fn registered(state: &State) -> Vec<(NodeId, String)> {
     let present = state.nodes().filter(|node| !node.removed);
     present.map(|node| (node.id, node.addresses.raft.clone())).collect()
 }
 
 /// The addresses where a missing node may be: that of another missing node, or the one that this node has
-/// left. The addresses of reachable nodes are taken, and are skipped.
+/// left. The addresses of reachable nodes are in use, so they are skipped.
 fn candidate_addresses(
-    (me, own): (NodeId, &str),
+    (me, own_address): (NodeId, &str),
     registered: &[(NodeId, String)],
     missing: &BTreeSet<NodeId>,
 ) -> Vec<String> {
+    // If only one node is missing, its recorded address is not worth probing: Raft already dials that one.
     let several_missing = missing.len() > 1;
     let may_have_moved = |node: NodeId| node == me || (several_missing && missing.contains(&node));
-    let vacant = registered.iter().filter(|(node, at)| at != own && may_have_moved(*node));
-    vacant.map(|(_, at)| at.clone()).collect()
+    let vacant = registered.iter().filter(|(node, address)| address != own_address && may_have_moved(*node));
+    vacant.map(|(_, address)| address.clone()).collect()
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Implements `PeerService`, the gRPC calls that nodes make to each other outside Raft. As leader, this node
-//! answers the lease renewals that other nodes forward. As a host's *gateway*, the node to which its agent is
-//! connected, it relays terminal streams. It also serves the session store, reports its clock, and records
-//! other nodes' new addresses.
+//! answers the lease renewals that other nodes forward: a host renews its lease to show that it is alive. A
+//! host's *gateway* is the node to which the host's agent is connected. As a gateway, this node relays terminal
+//! streams. It also serves the session store, reports its clock, and records other nodes' new addresses.
 
 use std::time::Instant;
 
@@ -32,7 +32,7 @@ use crate::peer::dial::Dialer;
 use crate::peer::reply_to::ReplyTo;
 use crate::server::tasks::{TaskKind, Tasks};
 
-/// Answers that wait to be sent to one gateway: enough for all its agents at once.
+/// The most answers to renewals that wait to be sent to one gateway: enough for all its agents at once.
 const ANSWERS_QUEUE: usize = crate::link::LINKS_MAX;
 
 /// The most answers in one message.
@@ -44,11 +44,15 @@ const STREAM_QUEUE: usize = 16;
 /// `PeerService` of one node.
 pub(crate) struct Peers {
     pub(crate) raft: Handle,
+    /// The agents that are connected to this node.
     pub(crate) hub: Hub,
+    /// The queue of renewals that this node answers while it leads.
     pub(crate) renewals: Renewals,
     pub(crate) tasks: Tasks,
+    /// Says whether this node's state differs from the majority's.
     pub(crate) quarantine: Quarantine,
     pub(crate) dialer: Dialer,
+    /// This node's part of the session store, which keeps the conversations and files of sessions.
     pub(crate) store: stratavore_store::Store,
 }
 
@@ -89,9 +93,9 @@ impl PeerService for Peers {
         let Actor::Node(node) = caller.actor() else {
             return Err(Status::permission_denied("only nodes have such addresses"));
         };
-        let AnnounceRequest { node: at, version, max_version } = request.into_inner();
+        let AnnounceRequest { node: announced, version, max_version } = request.into_inner();
         let v1::NodeAddress { grpc, quic, raft, join, .. } =
-            at.ok_or_else(|| Status::invalid_argument("node"))?;
+            announced.ok_or_else(|| Status::invalid_argument("node"))?;
         let addresses = NodeAddresses { grpc, quic, raft, join };
         // Give Raft the address at once. The caller may have reached no other node, and nothing can be
         // committed until Raft can dial it.
@@ -147,6 +151,7 @@ impl Peers {
         });
     }
 
+    /// Opens the requested stream to the agent of a host that is connected to this node.
     async fn open(&self, open: HostStreamOpen) -> Result<(Requests, Replies), Status> {
         // A node whose state may be wrong or outdated must not open terminals, since it cannot tell who is
         // still allowed to (rule P17 in docs/protocol.md).
@@ -163,8 +168,8 @@ impl Peers {
         relay::open(&link, request).await.map_err(|error| Status::unavailable(error.to_string()))
     }
 
-    /// The relaying node has authenticated and authorised the caller; this only catches what it cannot know yet: a user that has been
-    /// removed since.
+    /// Checks the user who wants the terminal. The node that forwards the stream has already authenticated and authorised that user, so
+    /// this only catches a removal that the other node does not know of yet.
     fn check_caller(&self, caller: &str) -> Result<(), Status> {
         let known = match caller.parse() {
             Ok(Actor::User(name)) => {
@@ -184,7 +189,7 @@ async fn serve_renewals(
     out: mpsc::Sender<Result<RenewResponse, Status>>,
 ) {
     let mut leadership = raft.leadership();
-    let (answers, mut answered) = mpsc::channel(ANSWERS_QUEUE);
+    let (answers, mut answers_to_send) = mpsc::channel(ANSWERS_QUEUE);
     let mut batch = Vec::new();
     loop {
         tokio::select! {
@@ -198,7 +203,7 @@ async fn serve_renewals(
                 Ok(Some(request)) => submit(&renewals, request, &answers),
                 Ok(None) | Err(_) => return,
             },
-            _ = answered.recv_many(&mut batch, ANSWERS_MAX) => {
+            _ = answers_to_send.recv_many(&mut batch, ANSWERS_MAX) => {
                 let response = RenewResponse { answers: std::mem::take(&mut batch) };
                 if out.send(Ok(response)).await.is_err() {
                     return;
@@ -208,6 +213,7 @@ async fn serve_renewals(
     }
 }
 
+/// Queues the forwarded renewals. Each answer carries the `ticket` by which the gateway matches it to its renewal.
 fn submit(renewals: &Renewals, request: RenewRequest, answers: &mpsc::Sender<v1::RelayedAnswer>) {
     let received = Instant::now();
     for v1::RelayedRenewal { host, ticket, renewal } in request.renewals {
@@ -217,7 +223,7 @@ fn submit(renewals: &Renewals, request: RenewRequest, answers: &mpsc::Sender<v1:
     }
 }
 
-/// Extracts the viewer's input from a message that follows the opening one. `None` ends the input.
+/// Extracts the input of the viewer, the client at the terminal, from a message that follows the opening one. `None` ends the input.
 fn viewer_input(request: Result<HostStreamRequest, Status>) -> Option<v1::AttachRequest> {
     match request.ok()?.message? {
         host_stream_request::Message::Attach(request) => Some(request),

@@ -1,5 +1,5 @@
-//! Computes when the periods of budgets (an hour, day, week or month in a time zone) begin and end. The state
-//! machine has no calendar, so the node puts the result into its commands.
+//! Computes when the periods of spending budgets begin and end. A period is an hour, day, week or month in a
+//! time zone. The replicated state machine has no calendar, so the node puts the result into its commands.
 
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ToSpan};
@@ -22,9 +22,10 @@ pub fn window(period: Period, zone: &str, now: Millis) -> Result<Window, Rejecte
 }
 
 fn window_in(period: Period, zone: &TimeZone, now: Millis) -> Result<Window, jiff::Error> {
+    // `id::millis` only converts the time to an `i64`.
     let local = Timestamp::from_millisecond(id::millis(now))?.to_zoned_datetime(zone.clone());
     let today = local.date();
-    let (first, length) = match period {
+    let (first_day, length) = match period {
         // Count back by the minutes and seconds, so that an hour that daylight saving time repeats is a
         // period of its own.
         Period::Hourly => {
@@ -38,11 +39,11 @@ fn window_in(period: Period, zone: &TimeZone, now: Millis) -> Result<Window, jif
         Period::Monthly => (today.first_of_month(), 1.month()),
         Period::Total => return Ok(Window::TOTAL),
     };
-    let start = |day: jiff::civil::Date| {
+    let start_of = |day: jiff::civil::Date| {
         day.to_zoned_datetime(zone.clone())
             .map(|time| Millis(time.timestamp().as_millisecond().try_into().unwrap_or(0)))
     };
-    Ok(Window { since: start(first)?, until: start(first.checked_add(length)?)? })
+    Ok(Window { since: start_of(first_day)?, until: start_of(first_day.checked_add(length)?)? })
 }
 
 /// The commands that start a new period for the budgets whose period does not contain `now`: one for each
@@ -74,7 +75,7 @@ mod tests {
 
     use super::*;
 
-    /// How many periods of each length in hours follow each other for 365 days.
+    /// Walks through the periods of the 365 days from `first`. Returns each length that occurs, in hours, with its number of periods.
     fn lengths(period: Period, zone: &str, first: &str) -> Vec<(u64, u32)> {
         let first = Millis(first.parse::<Timestamp>().unwrap().as_millisecond().unsigned_abs());
         let (mut now, mut lengths) = (first, BTreeMap::new());

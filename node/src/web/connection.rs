@@ -26,20 +26,24 @@ use crate::server::tasks::TaskKind;
 
 /// The longest wait for the next request. It is longer than reverse proxies keep idle connections, so that the proxy closes first.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(130);
-/// Grace period for responses in flight when the node stops or a secret expires.
+/// Grace period for responses in flight when the node stops or the caller's token or cookie expires.
 const CLOSE_GRACE: Duration = Duration::from_secs(1);
 /// The most unread bytes that the node buffers for a connection, in both HTTP/1.1 and HTTP/2.
 const UNREAD_BYTES_MAX: u32 = 64 * 1024;
+/// The most concurrent HTTP/2 requests on a connection.
 const STREAMS_MAX: u32 = 128;
 
 enum AuthState {
     Unauthenticated {
         slot: PreauthSlot,
+        /// When the connection is closed for being idle.
         until: Instant,
     },
     Authenticated {
         peer: Peer,
-        slot: ConnectionGuard,
+        /// The entry under the caller's identity, through which the node closes the connection.
+        registration: ConnectionGuard,
+        /// When the connection is closed because the caller's token or cookie has expired; `None` for a certificate.
         until: Option<Instant>,
     },
     /// The gRPC server owns the connection, and closes it when necessary.
@@ -47,6 +51,7 @@ enum AuthState {
 }
 
 pub(super) struct Connection {
+    /// The identity in the client's certificate, if it has presented one.
     certified: Option<Peer>,
     auth_state: watch::Sender<AuthState>,
 }
@@ -89,18 +94,22 @@ impl Connection {
             AuthState::Unauthenticated { slot, .. } => slot.mark_authenticated(),
             AuthState::Authenticated { .. } | AuthState::OwnedByGrpc => {}
         }
-        let slot = connections.register(Some(&caller.peer)).ok_or_else(node_is_full)?;
+        let registration = connections.register(Some(&caller.peer)).ok_or_else(node_is_full)?;
         let until = caller.until.map(|until| until + CLOSE_GRACE);
-        self.auth_state.send_replace(AuthState::Authenticated { peer: caller.peer.clone(), slot, until });
+        let peer = caller.peer.clone();
+        self.auth_state.send_replace(AuthState::Authenticated { peer, registration, until });
         Ok(())
     }
 
+    /// Returns when the connection must be closed, because the node has cancelled it or its time is up.
     async fn wait_for_cancellation(&self) {
         let mut auth_state = self.auth_state.subscribe();
         loop {
             let (cancellation, until) = match &*auth_state.borrow_and_update() {
                 AuthState::Unauthenticated { slot, until } => (slot.evicted().clone(), Some(*until)),
-                AuthState::Authenticated { slot, until, .. } => (slot.token().clone(), *until),
+                AuthState::Authenticated { registration, until, .. } => {
+                    (registration.token().clone(), *until)
+                }
                 AuthState::OwnedByGrpc => return,
             };
             tokio::select! {
@@ -153,8 +162,8 @@ impl Web {
             None => AuthState::Unauthenticated { slot, until: Instant::now() + IDLE_TIMEOUT },
             Some(peer) => {
                 slot.mark_authenticated();
-                let Some(slot) = self.connections.register(Some(peer)) else { return };
-                AuthState::Authenticated { peer: peer.clone(), slot, until: None }
+                let Some(registration) = self.connections.register(Some(peer)) else { return };
+                AuthState::Authenticated { peer: peer.clone(), registration, until: None }
             }
         };
         let connection = Arc::new(Connection { certified, auth_state: watch::Sender::new(auth_state) });

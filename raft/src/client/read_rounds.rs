@@ -20,11 +20,13 @@ const BATCH_WAIT_MAX: Duration = Duration::from_millis(1);
 /// The readers are split between this many rounds: one in flight, and one that collects readers.
 const ROUNDS: usize = 2;
 
+/// The log index up to which the state is confirmed to be current.
 type ReadIndexResult = Result<u64, ReadError>;
 
 /// Runs the confirmation rounds of this node while it leads. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct ReadRounds {
+    /// This node's Raft instance. Its `confirm` performs one round.
     core: Core,
     runtime: runtime::Handle,
     queue: Arc<Mutex<RoundQueue>>,
@@ -36,8 +38,9 @@ struct RoundQueue {
     running: bool,
     /// Whether a timer is running that will start the next round, however few readers are waiting.
     timer_running: bool,
+    /// The readers that wait for the next round.
     waiting: Vec<oneshot::Sender<ReadIndexResult>>,
-    /// Counts readers that are waiting or in the round in flight.
+    /// Counts the readers that are waiting or in the round in flight, and remembers their recent peak.
     concurrency: Concurrency,
 }
 
@@ -64,9 +67,9 @@ impl RoundQueue {
 
     /// Returns true if the caller must start a timer, because readers are waiting and neither a round nor a timer is running.
     fn claim_timer(&mut self) -> bool {
-        let wants = !self.running && !self.timer_running && !self.waiting.is_empty();
-        self.timer_running |= wants;
-        wants
+        let needs_timer = !self.running && !self.timer_running && !self.waiting.is_empty();
+        self.timer_running |= needs_timer;
+        needs_timer
     }
 
     fn end_round(&mut self, readers: usize) {
@@ -85,7 +88,8 @@ impl Drop for Round {
     fn drop(&mut self) {
         let mut queue = self.rounds.lock();
         queue.end_round(self.readers);
-        self.rounds.start_round_or_timer(queue, false);
+        let timed_out = false;
+        self.rounds.start_round_or_timer(queue, timed_out);
     }
 }
 
@@ -120,25 +124,26 @@ impl ReadRounds {
 
     /// Returns `Ok` with a round that the caller runs itself, or `Err` with the receiver for the result of a later, shared round.
     fn start_or_enqueue(&self) -> Result<Round, oneshot::Receiver<ReadIndexResult>> {
-        let (answer, waiter) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let mut queue = self.lock();
         if queue.add_reader() {
             return Ok(Round { rounds: self.clone(), readers: 1 });
         }
-        queue.waiting.push(answer);
-        self.start_round_or_timer(queue, false);
-        Err(waiter)
+        queue.waiting.push(sender);
+        let timed_out = false;
+        self.start_round_or_timer(queue, timed_out);
+        Err(receiver)
     }
 
     /// Starts the next round if enough readers are waiting. Otherwise starts the timer that limits their wait.
     fn start_round_or_timer(&self, mut queue: MutexGuard<'_, RoundQueue>, timed_out: bool) {
-        let (next, timer) = (queue.take_ready(timed_out), queue.claim_timer());
+        let (readers, needs_timer) = (queue.take_ready(timed_out), queue.claim_timer());
         drop(queue);
-        if !next.is_empty() {
-            let round = Round { rounds: self.clone(), readers: next.len() };
-            self.runtime.spawn(round.run(next));
+        if !readers.is_empty() {
+            let round = Round { rounds: self.clone(), readers: readers.len() };
+            self.runtime.spawn(round.run(readers));
         }
-        if timer {
+        if needs_timer {
             self.runtime.spawn(self.clone().start_round_after_timeout());
         }
     }
@@ -147,7 +152,8 @@ impl ReadRounds {
         tokio::time::sleep(BATCH_WAIT_MAX).await;
         let mut queue = self.lock();
         queue.timer_running = false;
-        self.start_round_or_timer(queue, true);
+        let timed_out = true;
+        self.start_round_or_timer(queue, timed_out);
     }
 }
 

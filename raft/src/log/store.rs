@@ -50,6 +50,7 @@ impl Cell {
 
     /// Wraps `body` with a checksum and the cell's number, for storing.
     pub(crate) fn seal(self, body: &[u8]) -> Vec<u8> {
+        // Only entries store the checksum of a predecessor, so a cell passes 0 for that.
         codec::seal(self as u64, 0, body).0
     }
 }
@@ -62,10 +63,13 @@ pub(crate) struct LogStore {
 
 // The order of the fields matters on drop: the queue closes, then the sync thread ends, then the mark is written a last time.
 struct Inner {
+    /// The queue of the sync thread. Its "commit" is a sync to disk, not a Raft commit.
     commits: GroupCommit,
     /// The log's positions and newest entries, in memory.
     tail: Mutex<Tail>,
+    /// The high-water mark.
     mark: MarkKeeper,
+    /// Takes the storage failures that must stop the node.
     fatal: Fatal,
     db: Arc<DB>,
     /// Notified when the log exceeds [`LOG_BYTES_MAX`].
@@ -106,7 +110,7 @@ impl LogStore {
         self.inner.tail.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits until the log has outgrown its limit, and returns the entry up to which it must be purged.
+    /// Waits until the log has outgrown its limit, and returns the index up to which it must be purged.
     pub(crate) async fn wait_until_over_bound(&self) -> u64 {
         loop {
             self.inner.over_limit.notified().await;
@@ -130,12 +134,14 @@ impl LogStore {
                 self.write("saving the committed position", batch)?;
             }
         }
+        // An empty job only waits for the sync.
         self.inner.commits.submit_and_wait(Vec::new()).await?;
         self.inner.mark.write_now()
     }
 
     /// Writes a batch without syncing it. A failure stops the node; `doing` describes the operation in that error.
     fn write(&self, doing: &str, batch: WriteBatch) -> io::Result<()> {
+        // Crash tests abort the process at a `sync_point`. Outside tests it does nothing.
         sync_point::reached();
         self.inner
             .db
@@ -344,7 +350,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             let mut tail = self.tail();
             let logs = family(&self.inner.db, LOGS)?;
             let mut batch = WriteBatch::default();
-            let mut pending = Vec::new();
+            let mut appended = Vec::new();
             let (mut previous, mut checksum) = (tail.last.or(tail.purged), tail.checksum);
             for entry in entries {
                 let index = entry.log_id.index();
@@ -358,11 +364,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 let (value, entry_checksum) = codec::seal(index, checksum, &body);
                 batch.put_cf(logs, index.to_be_bytes(), &value);
                 (previous, checksum) = (Some(entry.log_id), entry_checksum);
-                pending.push((entry, value.len()));
+                appended.push((entry, value.len()));
             }
             self.put_committed(&mut tail, &mut batch)?;
             self.write("appending to the log", batch)?;
-            tail.extend(pending, checksum);
+            tail.extend(appended, checksum);
             if tail.bytes() > LOG_BYTES_MAX {
                 self.inner.over_limit.notify_one();
             }
@@ -381,6 +387,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         }
         // Wait for earlier appends to be synced, so that they do not raise the mark after it is lowered.
         self.inner.commits.submit_and_wait(Vec::new()).await?;
+        // The last entry that remains stored, if any does.
         let kept = if from > first { last } else { None };
         let purged = self.tail().purged;
         self.inner

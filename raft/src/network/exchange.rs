@@ -21,8 +21,8 @@ use super::client::{
 use super::wire;
 use crate::types::TypeConfig;
 
-/// The interval of the checks for unanswered appends, so an append fails after one to two intervals. It is longer than the worst sync of
-/// a slow disk, so that openraft does not back off from a follower that is merely slow.
+/// How often to check for unanswered appends. An unanswered append therefore fails after one to two of these intervals. The interval is
+/// longer than the worst sync of a slow disk, so that openraft does not back off from a follower that is merely slow.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Requests buffered for the network. The receiving openraft keeps the same number in flight.
@@ -52,12 +52,16 @@ impl AppendStream {
 pub(super) struct Exchange<'s, S> {
     /// Where the stream is left for the next exchange.
     idle_stream: &'s mut Option<AppendStream>,
+    /// The stream that this exchange uses.
     open: AppendStream,
+    /// The requests that openraft wants sent.
     input: S,
     input_ended: bool,
     /// Taken from `input`, not sent yet.
     unsent: Option<pb::AppendRequest>,
+    /// How many requests were sent.
     sent: u64,
+    /// How many of them were answered.
     answered: u64,
     /// The value of `sent` at the previous check. That many requests must be answered by the next check, at `check_at`.
     sent_at_last_check: u64,
@@ -100,6 +104,7 @@ where
         futures::stream::unfold(Some(self), Self::next)
     }
 
+    /// One step of [`Self::answers`]: returns the next answer, and the exchange if it continues.
     async fn next(this: Option<Self>) -> Option<(RpcResult<StreamAppendResult<TypeConfig>>, Option<Self>)> {
         let mut exchange = this?;
         match exchange.answer().await {
@@ -181,8 +186,8 @@ mod tests {
         assert!(!matches!(end, Ok(Some(_))), "{end:?}");
         // The client sees the stream's end a moment before it drops the connection; requests in between are cancelled, and openraft
         // retries.
-        let again = async { while AppendStream::new(&mut client).await.is_err() {} };
-        timeout(TIMEOUT, again).await.expect("the peer is reached again");
+        let reconnect = async { while AppendStream::new(&mut client).await.is_err() {} };
+        timeout(TIMEOUT, reconnect).await.expect("the peer is reached again");
 
         let mut idle_stream = Some(open);
         let exchange =

@@ -27,6 +27,7 @@ pub(crate) enum Cell {
     Applied = 1,
     Membership = 2,
     Identity = 3,
+    /// The newest event that was deleted from the event log.
     TrimmedUpto = 4,
     Digest = 5,
 }
@@ -69,6 +70,7 @@ impl Identity {
 /// An open state database. If a newer database has superseded it, dropping it deletes its directory.
 #[derive(Debug)]
 pub(crate) struct StateDb {
+    /// `None` only while this value is being dropped.
     db: Option<DB>,
     path: PathBuf,
     superseded: AtomicBool,
@@ -116,6 +118,7 @@ impl StateDb {
         let Some(value) = db.get_cf(family(db, META)?, [cell as u8]).map_err(to_io)? else {
             return Ok(None);
         };
+        // `codec::open` verifies the value's checksum, and that it was written for this cell.
         let record =
             codec::open(cell as u64, &value).map_err(|error| invalid(format!("cell {cell:?}: {error}")))?;
         Ok(Some(decode(record.body)?))
@@ -136,7 +139,7 @@ impl StateDb {
         }
     }
 
-    /// The newest event that retention deleted.
+    /// The newest event that was deleted from the event log to limit its size or age.
     pub(crate) fn trimmed_upto(&self) -> io::Result<Option<model::EventId>> {
         let stored = self.read_cell::<pb::EventId>(Cell::TrimmedUpto)?;
         Ok(stored.map(model::EventId::load).transpose()?)
@@ -186,9 +189,11 @@ impl StateDb {
     }
 }
 
+/// A key and its value, as a RocksDB iterator yields them.
 type Item = Result<(Box<[u8]>, Box<[u8]>), rocksdb::Error>;
 
-/// Passes the rows to `consume` as an iterator, because all rows together may take a gigabyte.
+/// Passes the rows to `consume` as an iterator, because all rows together may take a gigabyte. The iterator ends at the first row
+/// that cannot be read, and that row's error is returned.
 fn read_rows<T>(
     items: impl Iterator<Item = Item>,
     consume: impl FnOnce(&mut dyn Iterator<Item = model::Row>) -> T,
@@ -208,6 +213,7 @@ fn read_row(item: Item) -> io::Result<model::Row> {
     Ok(row)
 }
 
+/// Verifies and decodes the stored value of the digest's cell.
 fn open_digest(value: &[u8]) -> io::Result<[u8; 32]> {
     let record = codec::open(Cell::Digest as u64, value)
         .map_err(|error| invalid(format!("cell {:?}: {error}", Cell::Digest)))?;
@@ -233,6 +239,7 @@ pub(crate) fn row_key(key: &model::RowKey) -> Vec<u8> {
 }
 
 fn put_cell(db: &DB, batch: &mut WriteBatch, cell: Cell, body: &[u8]) -> io::Result<()> {
+    // `codec::seal` adds a checksum. Only log entries are chained to a predecessor's checksum, so a cell passes 0 for that.
     batch.put_cf(family(db, META)?, [cell as u8], codec::seal(cell as u64, 0, body).0);
     Ok(())
 }

@@ -20,6 +20,7 @@ pub(crate) struct Replies {
 
 #[derive(Debug, Default)]
 struct Inner {
+    /// How many [`Watch`] values exist.
     watchers: AtomicUsize,
     kept: Mutex<KeptReplies>,
 }
@@ -28,6 +29,7 @@ struct Inner {
 struct KeptReplies {
     /// The index of the last applied entry.
     applied: u64,
+    /// The replies with their entries' indexes, oldest first.
     answers: VecDeque<(u64, Reply)>,
     /// The sum of [`weight`] over `answers`.
     weight: usize,
@@ -50,7 +52,7 @@ impl Replies {
 
     /// Keeps replies until the returned value is dropped. Call this before forwarding the proposal.
     pub(crate) fn watch(&self) -> Watch {
-        // Take the lock, so that this does not race with the last other [`Watch`] clearing the replies on drop.
+        // Take the lock, because the last `Watch` clears the replies when it is dropped, and this must not race with that.
         let kept = self.lock();
         self.inner.watchers.fetch_add(1, Ordering::SeqCst);
         drop(kept);
@@ -74,8 +76,8 @@ impl Replies {
             kept.weight += weight(&reply);
             kept.answers.push_back((index, reply));
         }
-        let rest = kept.waiting.split_off(&(applied + 1));
-        let due = std::mem::replace(&mut kept.waiting, rest);
+        let not_due = kept.waiting.split_off(&(applied + 1));
+        let due = std::mem::replace(&mut kept.waiting, not_due);
         for (index, waiter) in due {
             // A caller that gave up waiting does not need it.
             drop(waiter.send(kept.find(index)));
@@ -112,7 +114,7 @@ impl Watch {
             kept.waiting.insert(index, sender);
             waiter
         };
-        // The sender is only dropped with the store.
+        // The sender is only dropped unused when the state store itself is dropped.
         waiter.await.ok().flatten()
     }
 }

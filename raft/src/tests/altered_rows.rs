@@ -1,6 +1,11 @@
-//! Tests that a node detects altered rows and rebuilds its state from a peer (rule P24 in docs/protocol.md). Also tests backups, restores
-//! and the recovery from a lost quorum. Each restore or recovery raises the incarnation, the number that tells the new cluster from the
-//! old (rule P1).
+//! Tests that a node detects altered rows in its state database and rebuilds its state from a peer (rule P24 in docs/protocol.md). The
+//! digest is a hash over all rows, and a scrub rereads the rows from disk to check it.
+//!
+//! Also tests backups, restores and the recovery from a lost quorum. Each restore or recovery raises the incarnation, the number that
+//! tells the new cluster from the old (rule P1).
+//!
+//! `cluster()` starts three voters with ten projects, and node 1 leads. `propose` creates one project for each number in a range, and
+//! returns the index of the last entry.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -36,10 +41,11 @@ async fn p24_altered_rows_are_found_and_the_state_is_rebuilt_from_a_peer() {
     assert_eq!(nodes[&3].handle().scrub().await.unwrap(), None);
 
     nodes.get_mut(&3).unwrap().stop().await;
+    // The stored digest stays as it was, as with a broken disk.
     alter_rows(nodes[&3].data_dir(), AlteredDigest::Kept).unwrap();
     propose(nodes[&1].handle(), 80..120).await;
     nodes.get_mut(&3).unwrap().restart().await;
-    // The node detects the damage by itself, because the rows do not match their stored digest (hash).
+    // The node detects the damage by itself, because the rows do not match their stored digest.
     assert!(nodes[&3].handle().state_damage().is_some_and(|damage| damage.contains("digest")));
     // Every node also detects it by comparing digests with the majority.
     let last = propose(nodes[&1].handle(), 120..160).await;
@@ -96,16 +102,17 @@ async fn p19_a_lost_quorum_is_recovered_from_one_node_under_a_raised_incarnation
     for id in 1..=3 {
         nodes.get_mut(&id).unwrap().stop().await;
     }
-    let recover = |node: u64| RecoverParams {
+    let recover_params = |node: u64| RecoverParams {
         node_id: NodeId(node),
         cluster_id: identity().cluster_id,
         nonce: [3; 16],
         at: model::Millis(9000),
     };
     let dir = nodes[&2].data_dir().to_path_buf();
-    let wrong = recover_accept_loss(&dir, recover(2)).await.unwrap_err();
+    // `recover_accept_loss` is only for a cluster with a single voter.
+    let wrong = recover_accept_loss(&dir, recover_params(2)).await.unwrap_err();
     assert!(wrong.to_string().contains("3 voters"), "{wrong}");
-    let recovered = recover_lost_quorum(&dir, recover(2)).await.unwrap();
+    let recovered = recover_lost_quorum(&dir, recover_params(2)).await.unwrap();
     assert_eq!(recovered.incarnation, 2);
     assert!(recovered.last_kept >= last);
     assert!(recovered.dropped.iter().any(|line| line.contains("1, 3")), "{:?}", recovered.dropped);
@@ -122,6 +129,7 @@ async fn p19_a_lost_quorum_is_recovered_from_one_node_under_a_raised_incarnation
     assert_same_state(&nodes[&2], &fresh, last).await;
 }
 
+/// The parameters for restoring a backup as this node. The restore also creates one more project.
 fn params(node: u64) -> RestoreParams {
     RestoreParams {
         node_id: NodeId(node),

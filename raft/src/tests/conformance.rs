@@ -16,10 +16,12 @@ use crate::state::db::Identity;
 use crate::state::machine::StateMachine;
 use crate::types::TypeConfig;
 
+/// The node id and cluster id that the tests' databases belong to.
 pub(crate) fn identity() -> Identity {
     Identity { node_id: NodeId(1), cluster_id: "0123456789abcdef".parse().expect("cluster id") }
 }
 
+/// Gives the suite empty stores in a new temporary directory.
 struct Builder;
 
 impl StoreBuilder<TypeConfig, LogStore, StateMachine, Arc<TempDir>> for Builder {

@@ -15,6 +15,7 @@ use crate::types::{Command, LogEntry, LogId, Vote, log_id};
 
 #[derive(Debug, Clone)]
 enum Step {
+    /// Appends `count` entries of `bytes` bytes each.
     Append {
         count: u64,
         bytes: usize,
@@ -46,20 +47,21 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 #[derive(Default)]
 struct Expected {
     term: u64,
+    /// Each entry's id and size, by index.
     entries: BTreeMap<u64, (LogId, usize)>,
     purged: Option<LogId>,
     vote: Option<Vote>,
 }
 
 impl Expected {
-    fn next(&self) -> u64 {
+    fn next_index(&self) -> u64 {
         self.entries.last_key_value().map(|(_, (id, _))| *id).or(self.purged).next_index()
     }
 
     /// The index at a percentage of the entries.
-    fn at(&self, percent: u64) -> u64 {
+    fn index_at(&self, percent: u64) -> u64 {
         let first = self.purged.next_index();
-        first + (self.next() - first) * percent / 100
+        first + (self.next_index() - first) * percent / 100
     }
 
     fn state(&self) -> LogState<crate::types::TypeConfig> {
@@ -78,7 +80,7 @@ async fn check(steps: Vec<Step>) {
         match step {
             Step::Append { count, bytes } => {
                 expected.term += 1;
-                let next = expected.next();
+                let next = expected.next_index();
                 let id = |index| log_id(expected.term, index);
                 let entry =
                     |index| LogEntry::new_normal(id(index), Command::from_bytes(vec![7; bytes].into()));
@@ -86,14 +88,14 @@ async fn check(steps: Vec<Step>) {
                 expected.entries.extend((next..next + count).map(|index| (index, (id(index), bytes))));
             }
             Step::Truncate(percent) => {
-                let from = expected.at(percent);
+                let from = expected.index_at(percent);
                 let kept =
                     from.checked_sub(1).and_then(|last| expected.entries.get(&last)).map(|(id, _)| *id);
                 log.truncate_after(kept.or(expected.purged)).await.unwrap();
                 drop(expected.entries.split_off(&from));
             }
             Step::Purge(percent) => {
-                let upto = expected.at(percent).saturating_sub(1);
+                let upto = expected.index_at(percent).saturating_sub(1);
                 if let Some((id, _)) = expected.entries.get(&upto).copied() {
                     log.purge(id).await.unwrap();
                     expected.purged = Some(id);
@@ -111,7 +113,7 @@ async fn check(steps: Vec<Step>) {
                 log = open_stores(&layout, identity()).unwrap().log;
             }
             Step::Read(from, to) => {
-                let range = expected.at(from)..expected.at(to);
+                let range = expected.index_at(from)..expected.index_at(to);
                 let read = log.try_get_log_entries(range.clone()).await.unwrap();
                 let ids: Vec<LogId> = read.iter().map(|entry| entry.log_id).collect();
                 let wanted: Vec<LogId> = expected.entries.range(range).map(|(_, (id, _))| *id).collect();

@@ -13,14 +13,17 @@ use super::text::cell;
 use crate::term::visible::escape_invisible;
 use crate::view::{self, time};
 
+/// The width of a progress bar, in characters.
 const BAR_CELLS: u64 = 10;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Tab {
     #[default]
     Sessions,
+    /// The questions that agent programs have asked and that wait for a person's answer.
     Inbox,
     Hosts,
+    /// The runners that wait to be started.
     Queue,
     Budgets,
     Cluster,
@@ -79,12 +82,16 @@ pub(super) enum Tone {
     Dim,
 }
 
-/// A runner or a session, together with its oldest open question and its session's entry.
+/// A runner or a session in the list. A session is a conversation with a coding agent; it may currently have no runner.
 #[derive(Debug, Clone)]
 pub(super) struct ListItem {
+    /// The displayed fields of the runner or session.
     pub(super) entry: Rc<Entry>,
+    /// The runner's oldest open question.
     pub(super) question: Option<Rc<Question>>,
+    /// The entry of the session that `entry` belongs to.
     session: Option<Rc<Entry>>,
+    /// The section of the list in which the item appears, such as waiting or failed.
     pub(super) group: Group,
 }
 
@@ -93,6 +100,7 @@ impl ListItem {
         if self.group == Group::Waiting { "waiting" } else { &self.entry.state }
     }
 
+    /// The time from which the AGE column counts.
     fn since_ms(&self) -> i64 {
         self.question.as_ref().map_or(self.entry.since_ms, |question| question.asked_at_unix_ms)
     }
@@ -127,7 +135,7 @@ impl Row {
             Self::Host(host) => host.id.as_str().into(),
             Self::Budget(budget) => format!("{} {} {}", budget.scope, budget.period, budget.unit).into(),
             Self::Node(node) => node.id.to_string().into(),
-            // After a restore, an abandoned entry can have the same id as a newer one.
+            // An entry that a restore from a backup has undone (an abandoned one) can have the same id as a newer one.
             Self::Audit(entry) => format!("{:?} {}", entry.id, entry.time_unix_ms).into(),
         }
     }
@@ -145,6 +153,7 @@ impl Row {
             Self::Host(host) if host.state() == HostState::Unreachable => Tone::Bad,
             Self::Host(host) if host.cordoned || host.memory_pressure => Tone::Warning,
             Self::Budget(budget) if budget.exhausted => Tone::Bad,
+            // Three quarters or more are spent.
             Self::Budget(budget) if budget.spent >= budget.amount - budget.amount / 4 => Tone::Warning,
             Self::Node(node) if !node.reachable || !node.quarantined.is_empty() => Tone::Bad,
             Self::Audit(entry) if entry.abandoned => Tone::Dim,
@@ -257,8 +266,8 @@ pub(super) fn question_topic(question: &Question) -> &str {
     }
 }
 
-/// The verb of an audit entry. It is marked if the cluster refused the request, or as "abandoned" if a restore from a backup has undone
-/// it.
+/// The verb of an audit entry. The outcome is appended if the cluster refused the request, and "abandoned" if a restore from a backup has
+/// undone the request.
 fn audit_request(entry: &AuditEntry) -> String {
     match entry.outcome.as_str() {
         _ if entry.abandoned => format!("{} (abandoned)", entry.verb),
@@ -298,7 +307,7 @@ fn host_cells(host: &Host) -> Vec<String> {
 
 /// A progress bar with a percentage.
 fn usage_bar(used: u64, total: u64) -> String {
-    let scaled = |of: u64| used.saturating_mul(of).checked_div(total).unwrap_or(of);
+    let scaled = |full: u64| used.saturating_mul(full).checked_div(total).unwrap_or(full);
     let cells: String = (0..BAR_CELLS).map(|at| if at < scaled(BAR_CELLS) { '█' } else { '░' }).collect();
     format!("{cells} {}%", scaled(100))
 }
@@ -306,6 +315,7 @@ fn usage_bar(used: u64, total: u64) -> String {
 /// Merges runners and sessions into one item per session or plain runner, sorted by group. Waiting items are ordered by the longest wait,
 /// queued ones by priority and then by the longest wait, and all others with the newest first.
 pub(super) fn items(data: &Data, now_ms: i64) -> Vec<ListItem> {
+    // One entry for each session or plain runner. A live runner comes first, then a session that is not live, then the newest runner.
     let mut newest: HashMap<&str, &Rc<Entry>> = HashMap::with_capacity(data.runners.len());
     for runner in data.runners.values() {
         let known = newest.entry(runner.key()).or_insert(runner);
@@ -319,6 +329,7 @@ pub(super) fn items(data: &Data, now_ms: i64) -> Vec<ListItem> {
             *known = session;
         }
     }
+    // The questions are sorted oldest first. In reverse order, each runner's oldest one is inserted last and stays.
     let oldest_questions: HashMap<&str, _> =
         data.questions.iter().rev().map(|question| (question.runner.as_str(), question)).collect();
     let item = |entry: &Rc<Entry>| {
@@ -342,6 +353,7 @@ pub(super) fn items(data: &Data, now_ms: i64) -> Vec<ListItem> {
         _ => (item.group, Reverse(0), -item.since_ms()),
     };
     items.sort_unstable_by(|a, b| {
+        // Shorter names come first, so that `web-9` precedes `web-10`.
         let (one, other) = (&a.entry.name, &b.entry.name);
         rank(a).cmp(&rank(b)).then_with(|| (one.len(), one).cmp(&(other.len(), other)))
     });

@@ -68,8 +68,9 @@ pub(super) struct State {
     pub(super) refused: Vec<(Tab, String)>,
     pub(super) tab: Tab,
     pub(super) filter: String,
+    /// Whether typed characters go into `filter`.
     pub(super) is_filtering: bool,
-    /// All runners and sessions, sorted by group.
+    /// All runners and sessions, sorted by their [`Group`], such as waiting or failed.
     pub(super) items: Vec<ListItem>,
     /// The rows that were drawn last. Keys act on these, so an update that the user has not seen cannot change the target of a key.
     pub(super) rows: Vec<Row>,
@@ -78,16 +79,19 @@ pub(super) struct State {
     pub(super) dialog: Option<Dialog>,
     /// The result of the last action, shown until the next key.
     pub(super) notice: Option<Outcome>,
+    /// The form for a new session. It keeps its content while its dialog is closed.
     pub(super) form: Form,
     /// The user has switched the chart from the selected budget's unit to the other one.
     pub(super) is_chart_unit_switched: bool,
+    /// The index in `rows` of the selected row, or of the place where that row was.
     cursor: usize,
     /// The [`Row::key`] of the selected row. If that row disappears, nothing is selected until the user moves the cursor.
     selected: Option<String>,
     /// The id of the node that the dashboard is connected to.
     node: u64,
-    /// The number of the newest pager. Text that arrives for an older pager is dropped.
+    /// The number of the newest pager (a dialog with scrolling text). Text that arrives for an older pager is dropped.
     last_pager_number: u64,
+    /// Whether `items` and `rows` must be rebuilt before the next drawing.
     has_updates: bool,
 }
 
@@ -97,6 +101,7 @@ impl State {
         match message {
             Message::Status(status) => self.update_status(*status),
             Message::Lost(why) => self.connection_error = Some(why),
+            // A new stream of runners begins. Its first part, the snapshot, is the complete list.
             Message::RunnersBegin => {
                 self.refused.clear();
                 self.data.begin_snapshot();
@@ -148,6 +153,7 @@ impl State {
         {
             self.confirmed = Some((self.now_ms, self.node));
         }
+        // Shorter names come first, so that `host-9` precedes `host-10`.
         status.hosts.sort_by(|a, b| (a.name.len(), &a.name).cmp(&(b.name.len(), &b.name)));
         self.data.hosts = status.hosts.into_iter().map(Rc::new).collect();
         self.data.nodes = status.nodes.into_iter().map(Rc::new).collect();
@@ -174,7 +180,7 @@ impl State {
                 dialog.phase = if is_open { Phase::Loaded } else { Phase::Gone };
                 (dialog.problem, dialog.chosen) = (problem, None);
             }
-            (Some(_), done) => (self.dialog, self.notice) = (None, Some(done)),
+            (Some(_), success) => (self.dialog, self.notice) = (None, Some(success)),
             (None, outcome) => self.notice = Some(outcome),
         }
     }
@@ -219,6 +225,7 @@ impl State {
         self.rows = list::rows(self.tab, &self.data, &self.items, &self.filter);
         let at = match &self.selected {
             Some(key) => self.rows.iter().position(|row| row.key() == key.as_str()),
+            // Select the first row, but only once the complete list has arrived.
             None => self.confirmed.map(|_| 0),
         };
         self.cursor = self.cursor.min(self.rows.len().saturating_sub(1));
@@ -271,11 +278,11 @@ impl State {
             _ if self.is_too_small() => return (*key == Key::Char('q')).then_some(Effect::Quit),
             _ => self.notice = None,
         }
-        let page = self.size.1 - NON_LIST_ROWS;
+        let page_rows = self.size.1 - NON_LIST_ROWS;
         if let Some(dialog) = &mut self.dialog {
             let result = match dialog {
                 Dialog::Launch => self.form.handle_key(key),
-                other => other.handle_key(key, page, self.now_ms),
+                other => other.handle_key(key, page_rows, self.now_ms),
             };
             return match result {
                 KeyResult::Stay(effect) => effect,
@@ -291,7 +298,7 @@ impl State {
             self.switch_tab(self.tab, filter);
             return None;
         }
-        if let Some(at) = index_after_key(self.cursor, key, page, self.rows.len()) {
+        if let Some(at) = index_after_key(self.cursor, key, page_rows, self.rows.len()) {
             // If the selected row has disappeared, its successor is already under the cursor, so "down" selects that row.
             let is_next = self.selection().is_none() && at == self.cursor + 1;
             self.select(if is_next { self.cursor } else { at });
@@ -311,7 +318,8 @@ impl State {
             Key::Enter if was_filtering => {}
             Key::Char('q') => return Ok(Some(Effect::Quit)),
             Key::Char('?') => {
-                self.open_pager("keys".into(), Pager::new(HELP_TEXT, false));
+                let scrolls_along = false;
+                self.open_pager("keys".into(), Pager::new(HELP_TEXT, scrolls_along));
             }
             Key::Char('/') => self.is_filtering = true,
             Key::Esc => {
@@ -354,7 +362,7 @@ impl State {
         refusal.map_or_else(|| otherwise.to_owned(), |(_, why)| why.clone())
     }
 
-    /// Runs the action of a key on the selected row. `'\n'` stands for Enter.
+    /// Runs the action of a key on the selected row. `'\n'` stands for Enter, and [`HELP_TEXT`] explains the letters.
     fn act_on_selection(&mut self, letter: char) -> Result<Option<Effect>, String> {
         let row = self.selected_row().cloned().ok_or("nothing is selected; ↑ or ↓ selects")?;
         let entry = match (row, letter) {
@@ -371,7 +379,9 @@ impl State {
                 return Ok(None);
             }
             (Row::Audit(entry), '\n') => {
-                self.open_pager("audit entry".into(), Pager::new(&list::audit_details(&entry), false));
+                let scrolls_along = false;
+                let pager = Pager::new(&list::audit_details(&entry), scrolls_along);
+                self.open_pager("audit entry".into(), pager);
                 return Ok(None);
             }
             _ => return Err("that key is for a session; 1 lists them".into()),
@@ -423,6 +433,7 @@ impl State {
         is_open.then_some(effect)
     }
 
+    /// Opens a pager and returns its number.
     fn open_pager(&mut self, title: String, text: Pager) -> u64 {
         self.last_pager_number += 1;
         self.dialog = Some(Dialog::Pager { number: self.last_pager_number, title, text });
@@ -430,7 +441,8 @@ impl State {
     }
 
     fn open_pager_for(&mut self, content: Content, title: &str, entry: &Entry) -> Option<Effect> {
-        let text = Pager::new("reading…", content != Content::Explanation);
+        let scrolls_along = content != Content::Explanation;
+        let text = Pager::new("reading…", scrolls_along);
         let id = if content == Content::Conversation { &entry.session } else { &entry.runner };
         Some(Effect::Show {
             pager: self.open_pager(format!("{title} {}", entry.name), text),
@@ -439,6 +451,7 @@ impl State {
         })
     }
 
+    /// Opens the dialog in which the user chooses the host to move a session to.
     fn choose_host(&mut self, entry: Rc<Entry>) -> Result<(), String> {
         let mut hosts = self.data.hosts.clone();
         hosts.retain(|host| host.state() == HostState::Ready && !host.cordoned && host.name != entry.host);

@@ -14,7 +14,7 @@ const REPLAY_CHUNK: u64 = 1024;
 
 impl StateStore {
     /// Replaces the state in use with a peer's snapshot. Entries that this node had applied after the snapshot are replayed from its own
-    /// log, so that the applied position does not move back. No new entries are applied meanwhile.
+    /// log, so that the applied position does not move back. No new entries are applied meanwhile. Returns the applied index.
     ///
     /// # Errors
     /// When the snapshot is ahead of this node's applied position, or the entries after the snapshot have been purged. The caller avoids
@@ -27,6 +27,7 @@ impl StateStore {
     ) -> io::Result<u64> {
         let prepared = snapshot::prepare(self, meta, source)?;
         let _writing = self.lock_for_writing();
+        // An image is a state in memory, with its log position. This one is the snapshot's; `self.image()` is the one in use.
         let (db, mut image) = (prepared.db, prepared.image);
         let upto = applied_index_of(&self.image());
         let mut next = image.applied.next_index();

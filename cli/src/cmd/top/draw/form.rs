@@ -11,7 +11,7 @@ use crate::cmd::top::list::Tone;
 use crate::cmd::top::text::{cell, cut, wrap};
 use crate::term::visible::escape_invisible;
 
-/// The width of the column of labels.
+/// The width of the column of labels, in terminal cells.
 const LABEL_CELLS: usize = 9;
 
 /// A long command or message shows only its end, in at most this many rows.
@@ -20,19 +20,23 @@ const MESSAGE_ROWS_MAX: usize = 8;
 
 /// Returns at most `height` lines, and the text that lists the keys.
 pub(super) fn draw(form: &mut Form, width: usize, height: usize) -> (Lines, String) {
+    // Enter launches only after the user could see that the Start button has the focus.
     form.is_start_drawn = form.focus == Field::Start && form.project().is_some();
-    let mut notes = wrapped(&form.problem, Tone::Bad, width, height / 4);
+    let note_rows_max = height / 4;
+    let mut notes = wrapped(&form.problem, Tone::Bad, width, note_rows_max);
     if notes.is_empty() && !form.is_program_installed() {
         let warning = "No host reports this program. The session waits in the queue until one has it.";
-        notes = wrapped(warning, Tone::Warning, width, height / 4);
+        notes = wrapped(warning, Tone::Warning, width, note_rows_max);
     }
+    // `focus_end` is the index after the last row of the focused field.
     let (mut rows, mut focus_end) = (Lines::new(), 0);
     for field in form.fields() {
         // Two cells hold the mark of the focused field.
         let (label, values) = label_and_rows(form, field, width - 2 - LABEL_CELLS);
         for (at, value) in values.iter().enumerate() {
             let text = format!("{:<LABEL_CELLS$}{value}", if at == 0 { label } else { "" });
-            rows.push(selectable_line(&text, Style::new(), at == 0 && field == form.focus));
+            let has_mark = at == 0 && field == form.focus;
+            rows.push(selectable_line(&text, Style::new(), has_mark));
         }
         if field == form.focus {
             focus_end = rows.len();
@@ -49,8 +53,10 @@ pub(super) fn draw(form: &mut Form, width: usize, height: usize) -> (Lines, Stri
     (lines, key_hints(form).into())
 }
 
+/// The label of a field, and the rows that show its value.
 fn label_and_rows(form: &Form, field: Field, width: usize) -> (&'static str, Vec<String>) {
-    let option = |text: &str| vec![format!("‹ {} ›", cut(&cell(text), width - 4))];
+    // `cell` makes the text a single line, and `cut` shortens it to leave room for the arrows.
+    let choice = |text: &str| vec![format!("‹ {} ›", cut(&cell(text), width - 4))];
     let text = |text: &str, placeholder: &str, rows_max: usize| {
         let cursor = if field == form.focus { "▏" } else { "" };
         let placeholder = if text.is_empty() { placeholder } else { "" };
@@ -58,13 +64,13 @@ fn label_and_rows(form: &Form, field: Field, width: usize) -> (&'static str, Vec
         rows.split_off(rows.len().saturating_sub(rows_max))
     };
     match field {
-        Field::Project => ("Project", option(form.project().map_or("…", |project| &project.name))),
-        Field::Program => ("Program", option(program_name(form.program()))),
+        Field::Project => ("Project", choice(form.project().map_or("…", |project| &project.name))),
+        Field::Program => ("Program", choice(program_name(form.program()))),
         Field::Command => {
             let placeholder = if form.program() == Kind::Command { "(empty: a shell)" } else { "(empty)" };
             ("Command", text(&form.command(), placeholder, COMMAND_ROWS_MAX))
         }
-        Field::Workspace => ("Works in", option(workspace_name(form.workspace()))),
+        Field::Workspace => ("Works in", choice(workspace_name(form.workspace()))),
         Field::Message => ("Message", text(&form.message, "(What shall it do? Optional.)", MESSAGE_ROWS_MAX)),
         Field::Start => ("", vec!["[ Start ]".into()]),
     }
