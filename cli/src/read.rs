@@ -1,5 +1,7 @@
-//! Read requests to the cluster that several commands, shell completion and the local cluster share. With `stale`, a node answers
-//! from its own state without asking the leader, which also works without quorum.
+//! Requests that read from the cluster. Several commands, shell completion and the code that runs the local cluster share them.
+//!
+//! With `stale`, a node answers from its own state without asking the leader, which also works without quorum. The text passed to
+//! `read` or `mutate` names the operation in error messages.
 
 use std::time::Duration;
 
@@ -38,7 +40,8 @@ pub(crate) async fn project_for_launch(app: &App, name: &str) -> Result<Option<P
             .list_projects(ListProjectsRequest { read: None, name: name.to_owned() })
             .await
     };
-    Ok(app.client()?.mutate(&format!("launch in {name}"), None, call).await?.projects.pop())
+    let request_id = None;
+    Ok(app.client()?.mutate(&format!("launch in {name}"), request_id, call).await?.projects.pop())
 }
 
 /// Fetches all pages of the runners that match a filter. Also returns the Raft index at which the last page was read.
@@ -73,6 +76,7 @@ pub(crate) async fn runners_page(
             let request = ListRunnersRequest {
                 filter: Some(filter.clone()),
                 read: Some(ReadOptions { stale }),
+                // 0 selects the node's default size.
                 page_size: 0,
                 page_token: token.to_owned(),
             };
@@ -101,6 +105,7 @@ pub(crate) async fn hosts(app: &App, include_removed: bool, stale: bool) -> Resu
 pub(crate) async fn status(client: &Client, stale: bool, timeout: Duration) -> Result<GetStatusResponse> {
     client
         .read_within(timeout, "read the status", async |channel| {
+            // `local` would limit the answer to what the node itself knows. Only nodes set it, when they ask each other.
             client::cluster(channel)
                 .get_status(GetStatusRequest { read: Some(ReadOptions { stale }), local: false })
                 .await

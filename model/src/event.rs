@@ -1,11 +1,12 @@
 //! Events: numbered records of what has happened, which commands emit. They form a replicated log, from which the leader exports them to
 //! Postgres and RabbitMQ.
 //!
-//! The audit chain is the event log with each event hashed together with the previous one, which makes tampering detectable. An epoch is
-//! one start of a runner. A fence is the leader's declaration that runners on a silent host are dead, so that they may start elsewhere; it
-//! is said to cover those runners. A recovery is a restore from a backup or a forced recovery of a lost quorum; both can lose the newest
-//! log entries. A parked session has released its host, and resumes later. Canonical bytes are the one deterministic serialisation of a
-//! value. Cluster time is the replicated clock, which follows the leader's timestamps in the log.
+//! - The *audit chain* is the event log with each event hashed together with the previous one, which makes tampering detectable.
+//! - An *epoch* is one start of a runner.
+//! - A *fence* is the leader's declaration that runners on a silent host are dead, so that they may start elsewhere.
+//! - A *recovery* is a restore from a backup or a forced recovery of a lost quorum. Both can lose the newest log entries.
+//! - A *parked* session has released its host, and resumes later.
+//! - *Cluster time* is the replicated clock, which follows the leader's timestamps in the log.
 
 use std::fmt;
 use std::str::FromStr;
@@ -53,7 +54,9 @@ kinds! {
     RunnerStopRequested = "runner.stop_requested",
     RunnerStopped = "runner.stopped",
     RunnerFailed = "runner.failed",
+    /// The cluster cannot tell whether the runner is running.
     RunnerLost = "runner.lost",
+    /// The runner is no longer lost.
     RunnerRecovered = "runner.recovered",
     /// A fence has declared that no process of this epoch is running (rule P7 in docs/protocol.md).
     RunnerFenced = "runner.fenced",
@@ -69,13 +72,15 @@ kinds! {
     HostFenced = "host.fenced",
     /// The host has confirmed that its runners stop at a deadline if it loses contact, so it can be fenced from now on (rule P13).
     HostLeaseBounded = "host.lease_bounded",
-    /// An operator attests that nothing is running on it (rule P30).
+    /// An operator attests that nothing is running on the host (rule P30).
     HostDeclaredDead = "host.declared_dead",
     /// After a recovery, the cluster has stopped waiting for this host's list of runners, because they must all have stopped by now
     /// (rule P30).
     #[serde(rename = "HostListForgone")]
     HostWaitEnded = "host.list_forgone",
+    /// The host takes no new runners, and moves its runners away.
     HostDraining = "host.draining",
+    /// The host takes no new runners.
     HostCordoned = "host.cordoned",
     HostUncordoned = "host.uncordoned",
     HostLabeled = "host.labeled",
@@ -88,7 +93,7 @@ kinds! {
     NodeRemoved = "node.removed",
     /// The node's state differs from the majority's, so it serves nothing (rule P24).
     NodeQuarantined = "node.quarantined",
-    /// It copied another node's state (rule P24).
+    /// The node has copied another node's state (rule P24).
     NodeRebuilt = "node.rebuilt",
     /// The node's clock differs from those of the other voters (rule P4).
     NodeClockOff = "node.clock_off",
@@ -99,6 +104,7 @@ kinds! {
     KeysRevoked = "keys.cut",
     ClusterInitialized = "cluster.initialized",
     ClusterRecovered = "cluster.recovered",
+    /// The cluster version was raised after an upgrade.
     ClusterFinalized = "cluster.finalized",
     ClusterMaintenance = "cluster.maintenance",
     /// A person discarded events that had not reached Postgres or RabbitMQ (rule P26).
@@ -139,7 +145,7 @@ kinds! {
     BudgetSet = "budget.set",
     BudgetWarned = "budget.warned",
     BudgetExhausted = "budget.exhausted",
-    /// A budget has stopped or parked a runner whose model requests bypass the proxy, and so cannot be held back.
+    /// A budget has stopped or parked a runner whose model requests cannot be held back, because they bypass the host's proxy.
     BudgetEnforced = "budget.enforced",
     /// A budget's spending was reset, by a new period or by a person.
     BudgetRenewed = "budget.renewed",
@@ -150,6 +156,7 @@ kinds! {
     /// The host is short of memory, and gets no new runners.
     HostPressureBegan = "host.pressure_began",
     HostPressureEnded = "host.pressure_ended",
+    /// The host's taints were changed. A taint keeps away the runners that do not tolerate it.
     HostTainted = "host.tainted",
     HostResourcesSet = "host.resources_set",
     ClusterResourcesSet = "cluster.resources_set",
@@ -159,8 +166,10 @@ kinds! {
     QuestionAnswered = "question.answered",
     /// The question has ended, with or without an answer.
     QuestionClosed = "question.closed",
+    /// A policy is a rule that answers agents' questions.
     PolicyAdded = "policy.added",
     PolicyRemoved = "policy.removed",
+    /// A device is a browser that may use the web page.
     DeviceAdmitted = "device.admitted",
     DeviceRemoved = "device.removed",
 }
@@ -194,6 +203,7 @@ pub struct RecordedEvent {
     pub id: EventId,
     /// Cluster time when it happened.
     pub at: Millis,
+    /// Who caused it.
     pub actor: Actor,
     pub kind: EventKind,
     pub project: Option<ProjectName>,
@@ -204,7 +214,8 @@ pub struct RecordedEvent {
     pub host_name: Option<HostName>,
     /// The cause, or other details; may be empty.
     pub reason: String,
-    /// Set on the first event of a person's request. Not serialized otherwise, so that older segments keep their bytes.
+    /// Set on the first event of a person's request. Not serialized otherwise, so that the size and hash of older events stay the
+    /// same.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub audit: Option<Box<AuditRecord>>,
     /// The event's hash in the audit chain. It is set when the entry commits.
@@ -218,7 +229,7 @@ pub struct SegmentRecord {
     pub first: EventId,
     pub last: EventId,
     pub count: u32,
-    /// Canonical size of its events: the same number on every node, close to their size on disk.
+    /// The size of its events in their deterministic serialisation. It is the same on every node, and close to their size on disk.
     pub bytes: u64,
     /// The cluster time of its newest event.
     pub newest: Millis,

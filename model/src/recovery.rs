@@ -1,9 +1,9 @@
 //! Tells which runners must wait after a recovery (rule P30 in docs/protocol.md). A recovery is a restore from a backup or a forced
-//! recovery of a lost quorum; both can lose the newest log entries. So a runner that is pending here may in fact be running, and a host may
-//! have joined that this state does not know; such a host is called forgotten. The scheduler, the nodes and the commands share these
-//! queries.
+//! recovery of a lost quorum; both can lose the newest log entries. So a runner that this state shows as pending may in fact be running.
+//! A host whose join was lost is called *forgotten*. The scheduler, the nodes and the commands share these queries.
 //!
-//! Each recovery raises the cluster's incarnation number. A host is unlisted from then until it has sent the full list of its runners.
+//! Each recovery raises the cluster's incarnation number, at the log index `raised_at_index`; that index is 0 if there was no recovery.
+//! After a recovery, a host is *unlisted* until it has sent the full list of its runners.
 
 use crate::command::VERSION_6;
 use crate::host::{HostRecord, HostState};
@@ -20,9 +20,9 @@ impl State {
         let Some(cluster) = self.cluster().filter(|cluster| cluster.raised_at_index > 0) else {
             return false;
         };
-        let newer = runner.launched_in == Some(cluster.incarnation.n);
+        let launched_since = runner.launched_in == Some(cluster.incarnation.n);
         // A restart gives the runner a new position in the queue, but its start from before the recovery may still be running.
-        !newer && (runner.queued.index <= cluster.raised_at_index || runner.restarts > 0)
+        !launched_since && (runner.queued.index <= cluster.raised_at_index || runner.restarts > 0)
     }
 
     /// Whether a pending runner may be running on a host that has not listed its runners since the incarnation was raised.
@@ -34,11 +34,12 @@ impl State {
     /// Whether there was a recovery, after which hosts may turn up that are not registered here.
     #[must_use]
     pub fn may_have_forgotten(&self) -> bool {
+        // Forgotten hosts are recorded only from cluster version 6 on.
         self.is_at(VERSION_6) && self.cluster().is_some_and(|cluster| cluster.raised_at_index > 0)
     }
 
-    /// Whether a caller with a certificate for this host id and key should be recorded as a forgotten host: both are unknown, and the
-    /// limits allow another.
+    /// Whether a caller should be recorded as a forgotten host. Its certificate has the id `host`, and a public key with the hash `spki`.
+    /// Both must be unknown, and the limits must allow another host.
     #[must_use]
     pub fn has_forgotten(&self, host: HostId, spki: &SpkiHash) -> bool {
         self.may_have_forgotten()

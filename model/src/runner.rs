@@ -1,11 +1,12 @@
-//! The row of a runner: one command that the cluster runs, under one id through all its restarts.
+//! The row of a runner in the replicated state. A runner is one command that the cluster runs, under one id through all its restarts.
 //!
-//! An epoch is one start of a runner. A runner is lost while the cluster cannot tell whether it runs. A shim is the process on a host that
-//! supervises one runner and kills it at its deadline. A runner's hold is how long it may keep running while its host has no contact with
-//! the leader. When its host loses contact, a `stop` runner stops and may start elsewhere, while a `keep` runner runs on and is never
-//! replaced. A fence is the leader's declaration that runners on a silent host are dead, so that they may start elsewhere; it is said to
-//! cover those runners. A recovery is a restore from a backup or a forced recovery of a lost quorum; both can lose the newest log entries.
-//! A parked session has released its host, and resumes later.
+//! - An *epoch* is one start of a runner.
+//! - A runner is *lost* while the cluster cannot tell whether it runs.
+//! - A *shim* is the process on a host that supervises one runner and kills it at its deadline.
+//! - A runner's *hold* is how long it may keep running while its host has no contact with the leader.
+//! - A *recovery* is a restore from a backup or a forced recovery of a lost quorum. Both can lose the newest log entries. Each recovery
+//!   raises a number, the cluster's *incarnation*.
+//! - A *parked* session has released its host, and resumes later.
 
 mod state;
 
@@ -28,8 +29,10 @@ use crate::time::Millis;
 /// What becomes of a runner whose host lost contact (rule P9 in docs/protocol.md).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize)]
 pub enum OnDisconnect {
+    /// It runs on, and is never replaced.
     #[default]
     Keep,
+    /// It stops after its hold, and may then start elsewhere.
     Stop,
 }
 
@@ -83,7 +86,7 @@ pub struct RunnerSpec {
     pub rows: u32,
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub cols: u32,
-    /// None for a plain command.
+    /// The coding-agent session that it starts or resumes; `None` for a plain command.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub session: Option<Box<SessionSpec>>,
     /// For a runner without a terminal: its standard input is closed from the start.
@@ -102,13 +105,16 @@ pub struct RunnerSpec {
     /// towards them.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub god: String,
+    /// Further requirements and preferences for the choice of its host.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub constraints: Option<Arc<Constraints>>,
-    /// Token limit of each new session over its whole life; 0 = none.
+    /// The limit on model tokens of each new session over its whole life; 0 = none.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub token_limit: u64,
+    /// The content of the project's `.stratavore.yaml` at the launch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file: Option<Box<crate::ProjectFile>>,
+    /// Which Unix user it runs as.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub isolation: Isolation,
     /// The runner that asked for this launch, if one did. The node sets it, not the caller.
@@ -201,8 +207,8 @@ pub struct RunnerRecord {
     pub epoch: Option<Epoch>,
     /// None while pending, and when it ended without ever being placed.
     pub host: Option<HostId>,
-    /// The policy that it was placed with (rule P9). It is `keep` while pending, and also if `stop` was requested but the host cannot
-    /// guarantee to kill the runner (rule P11).
+    /// The policy in force, which was fixed at its placement (rule P9). It is `keep` while pending, and also if `stop` was requested but
+    /// the host cannot guarantee to kill the runner (rule P11).
     pub on_disconnect: OnDisconnect,
     /// The hold that was fixed at its placement (rule P9), or 0 while it is pending.
     pub hold_ms: u64,
@@ -212,6 +218,7 @@ pub struct RunnerRecord {
     pub rev: u64,
     /// 0 until started.
     pub pid: u32,
+    /// The mechanism by which its host kills all of its processes.
     pub fence: Fence,
     pub exit: Option<Arc<Exit>>,
     /// Why it is in its state; empty when nothing needs saying.
@@ -232,11 +239,11 @@ pub struct RunnerRecord {
     /// False only if the runner has ended without proof that all its processes are gone. Until that is proven, it takes capacity on its
     /// host and cannot be restarted (rule P8).
     pub settled: bool,
-    /// Set for a runner that has a restart policy or was restarted automatically. This and the following fields are not serialized when
-    /// absent, so that the hash of older rows stays the same (rule P22).
+    /// The state of its automatic restarts. Set for a runner that has a restart policy or was restarted automatically. This and the
+    /// following fields are not serialized when absent, so that the hash of older rows stays the same (rule P22).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry: Option<Retry>,
-    /// The cluster's incarnation (a number that each recovery raises) when the runner was launched or last placed (rule P30). It is `None`
+    /// The cluster's incarnation when the runner was launched or last placed (rule P30). It is `None`
     /// for a runner that the cluster only learned of from a host.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub launched_in: Option<u64>,
@@ -264,11 +271,13 @@ pub struct Marks {
     /// It was asked to stop because its deadline passed.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub overdue: bool,
+    /// The CPU and memory that it gets under a quota, if its launch requested no amount.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub share: crate::quota::Share,
+    /// Set if it was told to release its host and resume later.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub parked: Option<Parked>,
-    /// For a pending runner: the host on which sessions were parked for it.
+    /// For a pending runner: the host on which sessions were parked to make room for it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub nominated: Option<HostId>,
 }
@@ -286,7 +295,7 @@ impl Marks {
 pub struct EarlierBoot {
     /// Identifies that boot's lease. The boot counts as over if no renewal of this lease arrives for the length of the hold.
     pub host_epoch: Epoch,
-    /// How much cluster maintenance may have extended that boot's holds (rule P13).
+    /// By how much the holds of that boot's runners may have been extended for maintenance of the cluster (rule P13).
     pub widened_ms: u64,
 }
 
@@ -311,7 +320,7 @@ impl RunnerRecord {
         }
     }
 
-    /// Not ended.
+    /// Whether the runner has not ended.
     #[must_use]
     pub const fn is_live(&self) -> bool {
         !self.state.is_ended()

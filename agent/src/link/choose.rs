@@ -1,10 +1,12 @@
-//! Decides in which order the agent dials the nodes.
+//! Decides in which order the agent dials the nodes. A [`Gateway`] is a node's id and address.
 
 use crate::membership::Gateway;
 
-/// Keeps the order that the cluster assigned to this host, but puts `avoid` last, so that a retry goes to another node first.
+/// Keeps the order that the cluster assigned to this host, but puts the node with the id `avoid` last, so that a retry goes to
+/// another node first.
 pub(super) fn order(nodes: &[Gateway], avoid: Option<u64>) -> Vec<Gateway> {
     let mut order: Vec<Gateway> = nodes.to_vec();
+    // The sort is stable, and `false` sorts first.
     order.sort_by_key(|node| avoid == Some(node.id));
     order
 }

@@ -1,6 +1,6 @@
 //! Detects whether the node at the other end of the agent's connection is still running. A running node's QUIC stack acknowledges every
-//! write within milliseconds, with or without a leader. A node that does not is dead, frozen or cut off, and this notices it long
-//! before QUIC's own idle timeout. A leader election does not count as unresponsiveness (rule P17 in docs/protocol.md).
+//! write within milliseconds, with or without a leader. A node that stays silent is dead, frozen or cut off. This module notices that
+//! long before QUIC's own idle timeout. A leader election does not count as unresponsiveness (rule P17 in docs/protocol.md).
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// The node counts as unresponsive when no datagram arrives for this long after a frame was written. QUIC retransmits lost packets
-/// several times within it, and a node that is merely busy acknowledges far sooner.
+/// several times in this period, and a node that is merely busy acknowledges far sooner.
 const SILENCE: Duration = Duration::from_millis(1500);
 
 /// The interval between two checks.
@@ -17,9 +17,10 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// What has been written to a node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Written {
+    /// The number of frames written so far.
     pub(super) frames: u64,
-    /// The number of datagrams received before the newest frame was written. The writer samples it, because a nearby node answers
-    /// before the next check.
+    /// The number of datagrams received before the newest frame was written. The writing task records it, because a nearby node
+    /// would already have answered by the next check.
     pub(super) received: u64,
 }
 
@@ -34,9 +35,12 @@ pub(super) struct LivenessProbe {
 /// Measures how long the node has been silent. It takes the time as an argument, for tests.
 #[derive(Debug, Default)]
 struct SilenceTimer {
+    /// The number of written frames at the last check.
     frames: u64,
-    /// The number of datagrams received when the oldest unacknowledged frame was written, and when a check first saw that frame.
+    /// Set while a frame is unacknowledged. It holds the number of datagrams that had been received when the oldest such frame was
+    /// written, and the time at which a check first saw that frame.
     since: Option<(u64, Instant)>,
+    /// Whether the current outage has been reported.
     reported: bool,
 }
 
@@ -59,7 +63,7 @@ impl LivenessProbe {
 }
 
 impl SilenceTimer {
-    /// Returns true, once per outage, when the node has been silent for [`SILENCE`].
+    /// Returns true, once per outage, when the node has been silent for [`SILENCE`]. `received` is the number of datagrams so far.
     fn check(&mut self, written: Written, received: u64, now: Instant) -> bool {
         if self.since.is_some_and(|(before, _)| received != before) {
             self.since = None;
@@ -84,6 +88,7 @@ mod tests {
     fn p17_a_node_is_unresponsive_only_if_no_datagram_follows_a_write() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
+        // A state after `frames` writes, the last of which followed `received` datagrams.
         let after = |frames, received| Written { frames, received };
         let mut timer = SilenceTimer::default();
         assert!(!timer.check(after(0, 0), 5, at(0)));

@@ -18,15 +18,18 @@ impl Launcher {
     /// # Errors
     /// When its directory cannot be read.
     pub fn set_frozen(&self, dir: &Path, freeze: bool) -> io::Result<()> {
+        // The identity file names the shim's process. One from an earlier boot is stale, and there is nothing to freeze.
         let Some(identity) = Identity::read(dir)?.filter(|identity| identity.boot_id == self.boot_id())
         else {
             return Ok(());
         };
+        // A `Leaf` is the runner's own cgroup.
         let used_cgroup = Leaf::open(&identity.cgroup).is_ok_and(|leaf| leaf.freeze(freeze).is_ok());
         if !used_cgroup {
             let signal = if freeze { Signal::STOP } else { Signal::CONT };
             for pid in descendants(identity.pid) {
                 let Some(stat) = Stat::read(pid) else { continue };
+                // The start time guards against a reused pid.
                 signal_process(pid, stat.start_ticks, signal);
             }
         }

@@ -1,8 +1,10 @@
 //! Takes, stores and restores the checkpoints of a session. A checkpoint is a snapshot of the session's work tree. Its content is
-//! in packs (files of git objects), which a local repository, the vault, creates, and which are uploaded to the store on the nodes.
+//! in packs (files of git objects), which a local repository, the *vault*, creates. The packs are uploaded through a [`Gateway`] to
+//! the *store* on the nodes. A `shared` pack holds committed history, and belongs to all sessions of the project.
 //!
-//! The order of writes ensures that nothing refers to missing data: first the packs, then the record in the session's journal (its
-//! append-only log) that names them, then the session's row in the cluster's state. That is rule S6 in docs/protocol.md.
+//! Each start of a session has a *journal*, an append-only log in which a [`Mark`] records a checkpoint. The order of writes ensures
+//! that nothing refers to missing data: first the packs, then the mark that names them, then the session's row in the cluster's state.
+//! That is rule S6 in docs/protocol.md.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -23,7 +25,7 @@ use super::{
 };
 
 /// Only the agent's own vault exchanges packs with the store. A session that is isolated under a Unix account has a separate vault,
-/// so its packs are copied between the two. All these methods block.
+/// so its packs are copied between the two. `self.owner` accesses files as that account, if there is one. All these methods block.
 impl SessionDir {
     fn agent_vault(&self) -> Result<Vault, Error> {
         Ok(Vault::open(&self.for_account(None).vault())?)
@@ -63,15 +65,16 @@ impl Sessions {
     /// Refuses a directory that contains the home directory or the host's keys, because a checkpoint of it would copy credentials.
     pub(super) fn check_tree(&self, tree: &Path) -> Result<(), Error> {
         let real = tree.canonicalize()?;
-        let private = std::env::home_dir().into_iter().chain([self.registry.dir().pki()]);
-        if private.filter_map(|dir| dir.canonicalize().ok()).any(|dir| dir.starts_with(&real)) {
+        let private_dirs = std::env::home_dir().into_iter().chain([self.registry.dir().pki()]);
+        if private_dirs.filter_map(|dir| dir.canonicalize().ok()).any(|dir| dir.starts_with(&real)) {
             let why = "holds a home directory or the host's keys, so its files are not copied; give the project a directory of its own";
             return Err(Error::Failed(format!("{} {why}", tree.display())));
         }
         Ok(())
     }
 
-    /// Takes a checkpoint and uploads its packs. Returns `None` if nothing has changed.
+    /// Takes a checkpoint and uploads its packs. Returns `None` if nothing has changed. `trees` names the session and the
+    /// project under which the store keeps the packs.
     async fn store(
         &self,
         gateway: &Gateway,
@@ -81,9 +84,9 @@ impl Sessions {
         self.check_tree(&checkpoint_source.tree)?;
         // Without the lock, sessions that start together would each upload the repository's history, which a project needs only
         // once.
-        let project = self.lock_of(&format!("{}{}", names::PROJECT, trees.project));
+        let project_lock = self.lock_of(&format!("{}{}", names::PROJECT, trees.project));
         let (_history_guard, histories) = match checkpoint_source.base {
-            None => (Some(project.lock().await), trees.histories(gateway).await?),
+            None => (Some(project_lock.lock().await), trees.histories(gateway).await?),
             Some(_) => (None, Vec::new()),
         };
         let (session_dir, status_writer) = (session_dir.clone(), gateway.status_writer.for_job());
@@ -95,14 +98,14 @@ impl Sessions {
             .await?;
         let Some(mut taken) = taken else { return Ok(None) };
         // A tree that returns to an earlier state gives the same pack again, but the store never accepts a discarded name again. So
-        // the time becomes part of the name.
+        // the time becomes part of the name, through the field `copy`.
         for new in taken.new_packs.iter_mut().filter(|pack| !pack.shared) {
             let copy = now_ms();
             taken.checkpoint.packs.iter_mut().filter(|pack| *pack == new).for_each(|pack| pack.copy = copy);
             new.copy = copy;
         }
         if let Err(error) = trees.send(gateway, &vault, &taken).await {
-            // Nothing will ever reference the part that was uploaded.
+            // Nothing will ever reference the packs that were uploaded, so discard them. Their names need no project, as none is shared.
             for key in taken
                 .new_packs
                 .iter()
@@ -119,7 +122,7 @@ impl Sessions {
         Ok(Some(taken.checkpoint))
     }
 
-    /// Stores a project directory of this host for a session whose own host lacks it. Returns the checkpoint as JSON.
+    /// *Lends* a project directory of this host: stores it for a session whose own host lacks it. Returns the checkpoint as JSON.
     pub(crate) async fn store_for_other_host(&self, source: LendStream) -> Result<Vec<u8>, Error> {
         let gateway = self.gateway(&source.session, names::number(source.epoch.unwrap_or_default()));
         let (owner, lock) =
@@ -160,9 +163,9 @@ impl Sessions {
             .await?;
         let session_dir = session_dir.clone();
         self.run_tree_job(move || {
-            let done = session_dir.import_packs(&agent_vault, &packs).and_then(|()| work(checkpoint));
+            let result = session_dir.import_packs(&agent_vault, &packs).and_then(|()| work(checkpoint));
             session_dir.owner.remove_packs(session_dir.vault(), packs).ok();
-            done
+            result
         })
         .await
     }
@@ -181,7 +184,9 @@ impl SessionRun {
 
     /// Takes a checkpoint at a user's request, and updates the session's row if anything has changed.
     pub(crate) async fn store_now(self: &Arc<Self>) -> Result<(), Error> {
-        let before = locked(&self.view).length;
+        // `view` is the journal's latest state.
+        let length_before = locked(&self.view).length;
+        // While the program runs, first copy the new lines of its transcript into the journal.
         if self.plan.ended_ms == 0 {
             self.journal(|session_run, journal| {
                 journal.follow(&session_run.session_dir, &session_run.secrets)
@@ -189,14 +194,16 @@ impl SessionRun {
             .await?;
         }
         self.checkpoint(Why::Asked).await?;
-        if locked(&self.view).length != before {
+        if locked(&self.view).length != length_before {
             self.report_summary().await;
         }
         Ok(())
     }
 
-    /// The caller holds `checkpoint_lock`. A checkpoint with the reason `Why::Work` is taken within a turn and is temporary: the
-    /// next one replaces it. All others are permanent.
+    /// Takes a checkpoint and records it in the journal. The caller holds `checkpoint_lock`.
+    ///
+    /// A checkpoint with the reason `Why::Work` is taken within a turn and is temporary: the next one replaces it. All others are
+    /// permanent. The journal's `base` is the newest permanent checkpoint, and its `last` is the newest of either kind.
     async fn take_checkpoint(self: &Arc<Self>, why: Why) -> Result<Checkpoint, Error> {
         let (turn, base, last) = self
             .journal(|_, journal| Ok((journal.turns, journal.base.clone(), journal.last.clone())))
@@ -213,6 +220,7 @@ impl SessionRun {
         };
         let taken =
             self.sessions.store(&self.gateway, (&self.session_dir, self.trees()), checkpoint_source).await?;
+        // Whether an unchanged tree needs no new mark, because the last one serves this purpose too.
         let is_already_recorded = |mark: &Mark| {
             why == Why::Work || (mark.why != Why::Work && mark.turn == turn && why != Why::BeforeRewind)
         };
@@ -226,6 +234,7 @@ impl SessionRun {
             self.journal(|_, journal| journal.append([Record::Checkpoint(mark)])).await?;
         }
         self.upload_journal().await?;
+        // The previous checkpoint is obsolete if it was temporary and differs from the new one.
         if let Some((kept, replaced)) =
             kept.zip(newest).filter(|(kept, old)| ![&kept.commit, &checkpoint.commit].contains(&&old.commit))
         {
@@ -258,7 +267,9 @@ impl SessionRun {
     pub(super) async fn upload_missing(self: &Arc<Self>) -> Result<(), Error> {
         let (scope, own_journal) =
             (&self.session_dir.session, Point { epoch: self.plan.epoch, offset: locked(&self.view).length });
+        // How much of each journal the store has.
         let ends = conversation::ends(&self.gateway, scope).await?;
+        // `parts` are the journals of earlier starts, each with the length that belongs to the conversation.
         for part in self.plan.parts.iter().chain([&own_journal]) {
             let stored_length = ends.iter().find(|end| end.epoch == part.epoch).map_or(0, |end| end.offset);
             remote::upload(
@@ -277,6 +288,7 @@ impl SessionRun {
             None => false,
         };
         if !is_complete && self.plan.has_tree() {
+            // Forget the earlier checkpoints, so that the new one does not build on missing packs.
             self.journal(|_, journal| {
                 (journal.base, journal.last) = (None, None);
                 Ok(())
@@ -325,11 +337,12 @@ impl SessionRun {
         });
         let wanted =
             wanted.await?.ok_or_else(|| Error::Failed(format!("there is no checkpoint of turn {turn}")))?;
-        let (present, tree) =
+        let (current, tree) =
             (Box::pin(self.take_checkpoint(Why::BeforeRewind)).await?, self.tree().to_owned());
+        // Tells the user that the tree from before the rewind is kept, apart from the conversation.
         locked(&self.view).summary.apart = true;
         let session_dir = self.session_dir.clone();
-        let rewind = move |to| session_dir.owner.rewind(session_dir.vault(), to, present, tree);
+        let rewind = move |to| session_dir.owner.rewind(session_dir.vault(), to, current, tree);
         self.sessions
             .with_fetched(&self.gateway, (&self.session_dir, &self.plan), wanted.checkpoint, rewind)
             .await?;

@@ -1,5 +1,5 @@
-//! The *shell*: one task that owns the *core* (the agent's I/O-free decision logic in `crate::supervisor`), feeds it inputs and
-//! executes its effects.
+//! The *shell*: one task that owns the *core*, feeds it inputs and executes the effects that it returns. The core is the agent's
+//! I/O-free decision logic in `crate::supervisor`.
 //!
 //! Nothing here makes decisions. The [`Ledger`] writes the agent's files in batches on a blocking thread. One task per runner talks to
 //! its *shim*, the process that owns its terminal. The *link* is the connection to a node; the shell sees it as a bounded channel and
@@ -47,19 +47,19 @@ const INPUTS_PER_TURN: usize = 256;
 /// How often the disk is checked, and operations that could not be written are retried.
 const DISK_PERIOD: Duration = Duration::from_secs(5);
 
-/// How many shims are told to exit concurrently when the agent ends, and the time limit for all of them. Each answers within
-/// milliseconds, or its request times out.
+/// How many shims are told to exit (*dismissed*) concurrently when the agent ends.
 const DISMISSALS_MAX: usize = 32;
+/// The time limit for all dismissals together. Each shim answers within milliseconds, or its request times out.
 const DISMISS_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The delay after a batch before a spare runner directory is created. A shim starts its command within this time, and should not
-/// compete for the disk.
+/// The ledger keeps a pool of spare directories for future runners. It refills the pool this long after a batch of writes, so as not to
+/// compete for the disk with a shim that is starting its command.
 const REFILL_DELAY: Duration = Duration::from_millis(4);
 
 /// The longest sleep; it only keeps the timer's arithmetic from overflowing.
 const SLEEP_MAX: Duration = Duration::from_secs(3600);
 
-/// An input to the shell. A `serial`, also the `u64` of `Message` and `LinkDown`, is the number of the link that the input is about.
+/// An input to the shell. Each link has a serial number, by which late inputs from an earlier link are recognised.
 #[derive(Debug)]
 pub(crate) enum Input {
     Runner(RunnerKey, RunnerEvent),
@@ -67,15 +67,17 @@ pub(crate) enum Input {
     Hello(oneshot::Sender<v1::Hello>),
     /// Check whether the agent may use the node that sent this welcome.
     CheckWelcome(Box<v1::Welcome>, oneshot::Sender<Result<(), String>>),
-    /// Build a lease renewal with which to test a new link. The reply is `None` if the host's lease belongs to another *host epoch*
-    /// (admission of the host to the cluster) than the one given.
+    /// Build a lease renewal with which to test a new link. The reply is `None` unless the host's lease belongs to the given *host
+    /// epoch*. A host epoch identifies one admission of the host to the cluster.
     Renewal(Option<v1::Epoch>, oneshot::Sender<Option<v1::Renewal>>),
     LinkUp {
         serial: u64,
         welcome: Box<v1::Welcome>,
         sender: mpsc::Sender<v1::AgentMessage>,
     },
+    /// A message has arrived on the link with this serial number.
     Message(u64, FromNode),
+    /// The link with this serial number has ended.
     LinkDown(u64),
     /// Every node refuses this host's key.
     Revoked,
@@ -83,7 +85,7 @@ pub(crate) enum Input {
     Halt(HaltCause),
     /// The shim of a runner whose end the cluster has acknowledged has exited.
     ShimExited(RunnerKey),
-    /// The directory of such a runner was removed.
+    /// The directory of an ended runner was removed.
     DirectoryRemoved(RunnerKey),
 }
 
@@ -94,7 +96,9 @@ pub(crate) struct ShellParts {
     /// The runner directories whose state is still unknown, or whose shim is unreachable.
     pub(crate) unresolved: Vec<RunnerKey>,
     pub(crate) ledger: Ledger,
+    /// Starts shims.
     pub(crate) launcher: Launcher,
+    /// The connections to the running shims.
     pub(crate) registry: Arc<Registry>,
     pub(crate) sessions: Arc<Sessions>,
     /// Requests a failover to another node.
@@ -121,17 +125,21 @@ struct Link {
 #[derive(Debug)]
 pub(crate) struct Shell {
     core: Core,
+    /// See [`ShellParts::unresolved`]. It is emptied when the shell starts to run.
     unresolved: Vec<RunnerKey>,
+    /// The effects that the core has returned and that are yet to be executed.
     out: Vec<Effect>,
     /// `None` while a batch runs on the blocking thread.
     ledger: Option<Ledger>,
+    /// The batch of writes that is running. It hands the ledger back when it ends.
     batch: Option<JoinHandle<(Ledger, BatchResult)>>,
     /// The writes for the next batch.
     ops: Vec<Op>,
     /// Failed writes, which are retried at the next disk check.
     retries: Vec<Op>,
-    /// Requests for a hello that wait until a new connection number is on disk.
+    /// Requests for a hello. They wait until the next connection number, which the hello carries, is on disk.
     hellos: Vec<oneshot::Sender<v1::Hello>>,
+    /// What the tasks of all runners share.
     context: Arc<runner::Context>,
     failover_requests: mpsc::Sender<FailoverRequest>,
     link: Option<Link>,
@@ -139,7 +147,9 @@ pub(crate) struct Shell {
     disk_full: bool,
     /// When the next spare runner directory is created.
     refill_at: Option<Instant>,
+    /// Set when a halt has stopped every runner, so that the shell must end.
     finish: Option<HaltCause>,
+    /// Notices that this host is a virtual machine that was paused.
     pause_detector: PauseDetector,
     /// The highest connection number that the cluster has refused as already used.
     highest_used: u64,
@@ -183,21 +193,22 @@ impl Shell {
     /// matters is on disk.
     pub(crate) async fn run(mut self, mut inputs: mpsc::Receiver<Input>, exit: CancellationToken) -> Ending {
         let unresolved = std::mem::take(&mut self.unresolved);
+        // Runners outlive the agent, so an earlier agent process may have left some.
         self.watch_adopted(unresolved);
-        let mut disk = tokio::time::interval(DISK_PERIOD);
-        disk.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut disk_timer = tokio::time::interval(DISK_PERIOD);
+        disk_timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             let sleep = clock::until(self.core.next_tick_ns()).min(SLEEP_MAX);
             tokio::select! {
                 Some(input) = inputs.recv() => self.on_inputs(input, &mut inputs),
-                done = batch_result(&mut self.batch) => self.on_batch(done),
+                result = batch_result(&mut self.batch) => self.on_batch(result),
                 alive = wait_for_capacity(self.link.as_ref()), if self.core.has_reports() => {
                     if alive { self.report() } else { self.lose_link() }
                 }
                 () = tokio::time::sleep(sleep) => {
                     supervisor::on_tick(&mut self.core, clock::boottime_ns(), &mut self.out);
                 }
-                _ = disk.tick() => {
+                _ = disk_timer.tick() => {
                     self.ops.push(Op::CheckDisk);
                     self.ops.append(&mut self.retries);
                 }
@@ -215,8 +226,8 @@ impl Shell {
             }
             self.execute();
             self.start_batch();
-            if let Some(finish) = self.finish {
-                return self.dismiss_shims_and_flush(finish).await;
+            if let Some(cause) = self.finish {
+                return self.dismiss_shims_and_flush(cause).await;
             }
         }
     }
@@ -251,8 +262,10 @@ impl Shell {
                 supervisor::on_link(&mut self.core, LinkEvent::Up(welcome), now_ns, &mut self.out);
             }
             Input::Message(serial, message) if self.is_current(serial) => {
+                // A grant is the answer to a lease renewal, and echoes that renewal.
                 if let FromNode::Grant(v1::Grant { renewal: Some(renewal), .. }) = &message {
                     self.pause_detector.on_grant(
+                        // The boot-clock time at which this agent built the renewal.
                         renewal.b0_ns,
                         &self.context.launcher,
                         &self.context.registry,
@@ -270,15 +283,15 @@ impl Shell {
             Input::LinkDown(serial) if self.is_current(serial) => self.lose_link(),
             Input::Message(..) | Input::LinkDown(_) => {}
             Input::Revoked => supervisor::on_link(&mut self.core, LinkEvent::Revoked, now_ns, &mut self.out),
-            Input::Halt(finish) => {
-                supervisor::on_halt(&mut self.core, finish, finish.reason(), &mut self.out);
+            Input::Halt(cause) => {
+                supervisor::on_halt(&mut self.core, cause, cause.reason(), &mut self.out);
             }
             Input::ShimExited(key) => self.ops.push(Op::Acknowledge { key }),
             Input::DirectoryRemoved(key) => self.core.forget_settled(&key),
         }
     }
 
-    /// Sends one frame of reports, if the link still has capacity.
+    /// Sends one frame of reports about the runners' states, if the link still has capacity.
     fn report(&mut self) {
         let Some(permit) = self.link.as_ref().and_then(|link| link.sender.try_reserve().ok()) else { return };
         if let Some(observed) = self.core.take_observed() {
@@ -302,24 +315,24 @@ impl Shell {
         if let Some(mut ledger) = self.ledger.take() {
             let ops = std::mem::take(&mut self.ops);
             self.batch = Some(tokio::task::spawn_blocking(move || {
-                let done = ledger.run(ops);
-                (ledger, done)
+                let result = ledger.run(ops);
+                (ledger, result)
             }));
         }
     }
 
-    fn on_batch(&mut self, (ledger, done): (Ledger, BatchResult)) {
+    fn on_batch(&mut self, (ledger, result): (Ledger, BatchResult)) {
         self.ledger = Some(ledger);
-        self.refill_at = (done.dir_pool_low && !self.disk_full).then(|| Instant::now() + REFILL_DELAY);
-        self.retries.extend(done.retries);
-        if let Some(full) = done.disk_full.filter(|full| *full != self.disk_full) {
+        self.refill_at = (result.dir_pool_low && !self.disk_full).then(|| Instant::now() + REFILL_DELAY);
+        self.retries.extend(result.retries);
+        if let Some(full) = result.disk_full.filter(|full| *full != self.disk_full) {
             self.disk_full = full;
             supervisor::on_disk(&mut self.core, full, &mut self.out);
         }
-        for (key, event) in done.events {
+        for (key, event) in result.events {
             supervisor::on_runner(&mut self.core, &key, event, &mut self.out);
         }
-        match done.connection {
+        match result.connection {
             Some(Ok(connection)) => {
                 for reply in self.hellos.drain(..) {
                     let _gone = reply.send(self.core.hello(connection));
@@ -353,24 +366,25 @@ impl Shell {
 
     /// Prepares to exit after every runner has ended. Their exit records are on disk, so the shims may exit too, even if the cluster
     /// has not acknowledged the ends.
-    async fn dismiss_shims_and_flush(&mut self, finish: HaltCause) -> Ending {
+    async fn dismiss_shims_and_flush(&mut self, cause: HaltCause) -> Ending {
         let dismissals = self.context.registry.drain().into_iter().map(|(key, client)| async move {
             if let Err(error) = dismiss(client).await {
                 warn!(runner = %key, error = chain(&error), "an ended runner's shim does not exit");
             }
         });
-        let all = async {
+        let all_exited = async {
             futures::stream::iter(dismissals).buffer_unordered(DISMISSALS_MAX).collect::<()>().await;
             while self.tasks.join_next().await.is_some() {}
         };
-        if tokio::time::timeout(DISMISS_TIMEOUT, all).await.is_err() {
+        if tokio::time::timeout(DISMISS_TIMEOUT, all_exited).await.is_err() {
             warn!("not every shim of an ended runner has exited; `stop --runners` finds the rest");
         }
         self.flush_writes().await;
-        Ending::Finished(finish)
+        Ending::Finished(cause)
     }
 }
 
+/// Waits for the running batch to end. Never returns if there is none.
 async fn batch_result(batch: &mut Option<JoinHandle<(Ledger, BatchResult)>>) -> (Ledger, BatchResult) {
     let Some(handle) = batch else { return std::future::pending().await };
     let result = handle.await;

@@ -5,7 +5,7 @@
 /// The time between SIGINT and SIGTERM, in which a program can save its work as it does on Ctrl-C.
 pub(super) const INTERRUPT_GRACE_MS: u64 = 500;
 
-/// KILL is repeated this often: a process may have been forked between two scans of the tree.
+/// SIGKILL is repeated this often: a process may have been forked between two scans of the tree.
 pub(super) const KILL_REPEAT_MS: u64 = 20;
 
 /// A process that survives SIGKILL for this long (in uninterruptible sleep) is reported as unkillable.
@@ -24,6 +24,7 @@ pub enum StopAction {
     GiveUp,
 }
 
+/// The signal that was sent last. `until` is the end of its grace period.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum StopStage {
     Idle,
@@ -34,7 +35,9 @@ enum StopStage {
         until: u64,
     },
     Killing {
+        /// When the first SIGKILL was sent.
         since: u64,
+        /// When the next one is due.
         next: u64,
     },
     /// All processes have exited, or the timeout has passed.
@@ -55,7 +58,7 @@ impl StopSequence {
         Self { stage: StopStage::Idle, kill_grace_ms }
     }
 
-    /// Requests a stop; `force` goes straight to KILL. A repeated request changes nothing, except to escalate.
+    /// Requests a stop; `force` goes straight to SIGKILL. A repeated request changes nothing unless it adds `force`.
     pub const fn stop(&mut self, now: u64, force: bool) -> Option<StopAction> {
         match (self.stage, force) {
             (StopStage::Killing { .. } | StopStage::Done, _) => None,
@@ -93,7 +96,7 @@ impl StopSequence {
         }
     }
 
-    /// The tree has exited: no further stage is needed.
+    /// Ends the sequence, because all processes have exited.
     pub const fn done(&mut self) {
         self.stage = StopStage::Done;
     }
@@ -123,6 +126,10 @@ impl StopSequence {
 mod tests {
     use super::*;
 
+    const FORCE: bool = true;
+    const GENTLE: bool = false;
+
+    /// Ticks at every deadline until the sequence ends, and returns each action with its time.
     fn run(stop_sequence: &mut StopSequence, mut now: u64) -> Vec<(u64, StopAction)> {
         let mut steps = Vec::new();
         while let Some(at) = stop_sequence.deadline() {
@@ -135,8 +142,8 @@ mod tests {
     #[test]
     fn a_stop_sends_each_signal_after_its_grace_period() {
         let mut stop_sequence = StopSequence::new(3000);
-        assert_eq!(stop_sequence.stop(100, false), Some(StopAction::Interrupt));
-        assert_eq!(stop_sequence.stop(101, false), None, "asking twice is asking once");
+        assert_eq!(stop_sequence.stop(100, GENTLE), Some(StopAction::Interrupt));
+        assert_eq!(stop_sequence.stop(101, GENTLE), None, "asking twice is asking once");
         let steps = run(&mut stop_sequence, 100);
         assert_eq!(steps[0], (600, StopAction::Terminate));
         assert_eq!(steps[1], (3600, StopAction::Kill));
@@ -148,22 +155,22 @@ mod tests {
     fn force_kills_at_once_from_any_stage() {
         for early in [0, 100, 700] {
             let mut stop_sequence = StopSequence::new(3000);
-            stop_sequence.stop(0, false);
+            stop_sequence.stop(0, GENTLE);
             stop_sequence.tick(early);
-            assert_eq!(stop_sequence.stop(early, true), Some(StopAction::Kill));
-            assert_eq!(stop_sequence.stop(early, true), None);
+            assert_eq!(stop_sequence.stop(early, FORCE), Some(StopAction::Kill));
+            assert_eq!(stop_sequence.stop(early, FORCE), None);
         }
-        assert_eq!(StopSequence::new(3000).stop(5, true), Some(StopAction::Kill));
+        assert_eq!(StopSequence::new(3000).stop(5, FORCE), Some(StopAction::Kill));
     }
 
     #[test]
     fn nothing_happens_after_the_end() {
         let mut stop_sequence = StopSequence::new(50);
-        stop_sequence.stop(0, false);
+        stop_sequence.stop(0, GENTLE);
         stop_sequence.tick(600);
         stop_sequence.done();
         assert_eq!(
-            (stop_sequence.deadline(), stop_sequence.tick(99_999), stop_sequence.stop(99_999, true)),
+            (stop_sequence.deadline(), stop_sequence.tick(99_999), stop_sequence.stop(99_999, FORCE)),
             (None, None, None)
         );
     }

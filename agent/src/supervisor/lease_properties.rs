@@ -4,9 +4,11 @@
 //!
 //! The agent renews the host's lease periodically, and the leader answers each renewal with a *grant*. Each grant gives every runner a
 //! deadline, at which its *shim* (the process that owns its terminal) kills it. Without contact with the leader, a `stop` runner is
-//! stopped after a time called its *hold*, and a `keep` runner keeps running. Grants extend all holds during maintenance, and are
-//! *unbounded* for a cluster's only host. Afterwards a *bounding* grant shortens the deadlines again, and the host is *bounded* once
-//! its shims have confirmed that. Grants belong to a *host epoch*, one admission of the host.
+//! stopped after a time called its *hold*, and a `keep` runner keeps running. Grants belong to a *host epoch*, one admission of the
+//! host to the cluster.
+//!
+//! During maintenance, grants extend (*widen*) all holds. For a cluster's only host they are *unbounded*: they set no deadline at all.
+//! When either condition ends, a *bounding* grant shortens the deadlines again. The host is *bounded* once its shims have confirmed that.
 
 use proptest::prelude::*;
 use stratavore_proto::v1;
@@ -19,14 +21,32 @@ use super::on_tick;
 use super::world::key;
 use crate::epoch::{Epoch, RunnerKey};
 
+/// Speeds of the host's clock, in thousandths of the leader's.
+const EXACT_CLOCK: u64 = 1000;
+const SLOW_CLOCK: u64 = 990;
+
+/// The kinds of grant that a test begins with.
+const UNBOUNDED: bool = true;
+const BOUNDED: bool = false;
+
+/// The kinds of runner.
+const KEEP: bool = true;
+const STOP: bool = false;
+
 /// One step of a test. A `usize` selects one of the pending starts, deadlines or messages.
 #[derive(Debug, Clone)]
 enum Action {
+    /// This many milliseconds pass.
     Advance(u64),
+    /// The agent's timer fires.
     Tick,
+    /// Launches a runner: whether it is a `keep` runner, and its hold in milliseconds.
     Launch(bool, u64),
+    /// A shim that the agent has asked for starts.
     Start(usize),
+    /// A new deadline reaches its shim.
     DeliverDeadline(usize),
+    /// The agent sends the reports about its runners.
     Report,
     ToLeader(usize),
     DuplicateToLeader(usize),
@@ -35,7 +55,9 @@ enum Action {
     DuplicateToHost(usize),
     LoseToHost(usize),
     Crash,
+    /// Another host joins, so grants are no longer unbounded.
     SecondHost,
+    /// Maintenance begins (true) or ends.
     Maintenance(bool),
 }
 
@@ -65,6 +87,7 @@ fn take<T>(from: &mut Vec<T>, n: usize) -> Option<T> {
     (!from.is_empty()).then(|| n % from.len()).map(|at| from.remove(at))
 }
 
+/// Performs one action, and then asserts that every runner that the leader may fence is dead.
 fn play(harness: &mut Harness, action: Action) {
     match action {
         Action::Advance(ms) => harness.advance(ms),
@@ -107,7 +130,7 @@ fn play(harness: &mut Harness, action: Action) {
         Action::Maintenance(on) => {
             if !harness.leader.unbounded && harness.leader.widened != on {
                 harness.leader.widened = on;
-                // The host may have extended deadlines until it has confirmed this phase.
+                // Each change begins a numbered bounding phase. Until the host confirms that number, its deadlines may still be extended.
                 harness.phases += 1;
                 harness.leader.bounding = Some(harness.phases);
             }
@@ -119,14 +142,14 @@ fn play(harness: &mut Harness, action: Action) {
 #[test]
 fn p13_a_runner_starting_as_maintenance_ends_gets_a_normal_deadline_before_the_host_counts_as_bounded() {
     use Action::{Advance, Launch, Maintenance, Start, Tick, ToHost, ToLeader};
-    let mut harness = Harness::new(990, false);
+    let mut harness = Harness::new(SLOW_CLOCK, BOUNDED);
     // The runner gets its deadline from an extended grant, and its shim starts after the bounding grant has arrived.
     let widened = [Maintenance(true), Advance(1), Tick, Advance(1), ToLeader(0), Maintenance(false)];
     let overlapping = [
         Advance(2100),
         Tick,
         ToHost(0),
-        Launch(false, LEASE_MS),
+        Launch(STOP, LEASE_MS),
         Advance(2100),
         ToLeader(0),
         ToHost(0),
@@ -167,7 +190,7 @@ proptest! {
         launches in proptest::collection::vec((any::<bool>(), LEASE_MS..120_000), 1..8),
         outage_ms in 0..60_000u64,
     ) {
-        let mut harness = Harness::new(1000, true);
+        let mut harness = Harness::new(EXACT_CLOCK, UNBOUNDED);
         for (keep, hold_ms) in launches {
             harness.launch(keep, hold_ms.max(75_000));
             for _ in 0..3 {
@@ -208,8 +231,9 @@ fn round(harness: &mut Harness) {
     }
 }
 
+/// Returns a harness with one running runner, and the key of that runner.
 fn started(keep: bool, hold_ms: u64, unbounded: bool) -> (Harness, RunnerKey) {
-    let mut harness = Harness::new(1000, unbounded);
+    let mut harness = Harness::new(EXACT_CLOCK, unbounded);
     harness.launch(keep, hold_ms);
     round(&mut harness);
     let key = harness.shims.keys().next().unwrap().clone();
@@ -218,24 +242,26 @@ fn started(keep: bool, hold_ms: u64, unbounded: bool) -> (Harness, RunnerKey) {
 
 #[test]
 fn p5_a_stop_runner_lives_for_its_hold_and_a_kept_one_for_ever() {
-    let (harness, key) = started(false, 100_000, false);
-    // The cluster acknowledged the runner within the round, so its deadline is 99 % of its hold, not of the lease.
+    let (harness, key) = started(STOP, 100_000, BOUNDED);
+    // The cluster acknowledged the runner within the round, so its deadline follows from its hold and not from the lease. 1 % is taken
+    // off for the difference between the clocks.
     assert_eq!(harness.shims[&key].deadline.ns(), harness.host_now_ns + 99_000 * MS);
-    let (harness, key) = started(true, 100_000, false);
+    let (harness, key) = started(KEEP, 100_000, BOUNDED);
     assert_eq!(harness.shims[&key].deadline, Deadline::NEVER);
 }
 
 #[test]
 fn p10_until_its_first_report_is_acknowledged_a_runner_lives_for_one_lease_only() {
     for keep in [false, true] {
-        let mut harness = Harness::new(1000, false);
+        let mut harness = Harness::new(EXACT_CLOCK, BOUNDED);
         harness.launch(keep, 100_000);
         assert!(harness.starts.is_empty(), "without a grant there is no deadline to start with");
         play(&mut harness, Action::Tick);
         play(&mut harness, Action::ToLeader(0));
         play(&mut harness, Action::ToHost(0));
         assert_eq!(harness.starts.len(), 1);
-        assert_eq!(harness.starts[0].2.ns(), harness.host_now_ns + LEASE_MS * 99 / 100 * MS);
+        let (_, _, deadline) = &harness.starts[0];
+        assert_eq!(deadline.ns(), harness.host_now_ns + LEASE_MS * 99 / 100 * MS);
         play(&mut harness, Action::Start(0));
         // More grants arrive, but the runner's reports are lost, so none is acknowledged.
         for _ in 0..5 {
@@ -255,7 +281,7 @@ fn p10_until_its_first_report_is_acknowledged_a_runner_lives_for_one_lease_only(
 
 #[test]
 fn p10_a_start_of_another_host_epoch_waits() {
-    let mut harness = Harness::new(1000, true);
+    let mut harness = Harness::new(EXACT_CLOCK, UNBOUNDED);
     round(&mut harness);
     let key = key(99, Epoch::new(1, 99));
     let order = |host_epoch| v1::DesiredRunner {
@@ -273,6 +299,7 @@ fn p10_a_start_of_another_host_epoch_waits() {
         runners: vec![order(host_epoch)],
         ..Default::default()
     };
+    // The host's own epoch is 1, so the order for epoch 7 must wait.
     harness.deliver(FromNode::Desired(desired(99, 7)));
     play(&mut harness, Action::Tick);
     assert!(harness.starts.is_empty());
@@ -290,7 +317,7 @@ fn p10_a_start_of_another_host_epoch_waits() {
 
 #[test]
 fn p13_an_unbounded_grant_that_arrives_after_the_bounding_grant_changes_no_deadline() {
-    let (mut harness, key) = started(false, 100_000, true);
+    let (mut harness, key) = started(STOP, 100_000, UNBOUNDED);
     assert_eq!(harness.shims[&key].deadline, Deadline::NEVER);
     play(&mut harness, Action::Advance(2_000));
     play(&mut harness, Action::Tick);

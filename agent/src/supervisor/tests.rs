@@ -1,8 +1,10 @@
-//! Tests of the supervisor, each with one fixed sequence of events. `World` simulates the host and the cluster.
+//! Tests of the supervisor, the agent's decision logic. Each has one fixed sequence of events. `World` simulates the host and the
+//! cluster: `step` carries out one of the supervisor's effects, and `exchange` has the cluster receive and acknowledge its reports.
+//! A prefix such as `p8` in a test's name is a rule in docs/protocol.md.
 //!
-//! A *set* is a node's list of the runners that should run or stop on this host, and each item is an *order*. A *full* set lists all
-//! of the host's runners. An *epoch* is one start of a runner. A *hello* is the agent's first message on a connection, and a *grant* is
-//! the answer to a lease renewal. The cluster's *incarnation* is a number that each restore raises.
+//! A *set* (`Desired`) is a node's list of the runners that should run or stop on this host, and each item is an *order*. A *full* set
+//! lists all of the host's runners. An *epoch* is one start of a runner. A *hello* is the agent's first message on a connection, and a
+//! *grant* is the answer to a lease renewal. The cluster's *incarnation* is a number that each restore raises.
 
 use stratavore_proto::v1;
 use stratavore_proto::v1::node_message::Message as FromNode;
@@ -11,14 +13,22 @@ use super::world::{Dir, World, identity, key};
 use super::{Core, Effect, HaltCause, Inventory, LinkEvent, STARTS_MAX, on_link};
 use crate::epoch::Epoch;
 
+/// The kinds of set, for `World::desired`.
+const FULL: bool = true;
+const PARTIAL: bool = false;
+
+const NO_FORCE: bool = false;
+const DISK_FULL: bool = true;
+
 fn connected() -> World {
     let mut world = World::new();
     world.connect();
     world
 }
 
+/// Delivers the cluster's current orders, and carries out all effects that follow.
 fn run_all(world: &mut World) {
-    let desired = world.desired(false);
+    let desired = world.desired(PARTIAL);
     world.deliver(FromNode::Desired(desired));
     while world.step() {}
 }
@@ -51,9 +61,9 @@ fn p8_the_end_of_a_runner_that_is_no_longer_wanted_is_still_reported() {
     let mut world = connected();
     let key = world.launch();
     let never_sent = world.launch();
-    world.want(&never_sent, v1::Want::Gone, false);
+    world.want(&never_sent, v1::Want::Gone, NO_FORCE);
     run_all(&mut world);
-    world.want(&key, v1::Want::Gone, false);
+    world.want(&key, v1::Want::Gone, NO_FORCE);
     run_all(&mut world);
     assert!(world.live().is_empty());
     world.exchange();
@@ -65,12 +75,11 @@ fn p8_the_end_of_a_runner_that_is_no_longer_wanted_is_still_reported() {
 #[test]
 fn p14_a_set_removes_nothing_newer_than_itself() {
     let mut world = connected();
-    let old = world.desired(true);
+    let mut old_set = world.desired(FULL);
     let key = world.launch();
     run_all(&mut world);
-    let mut set = old;
-    set.runners.clear();
-    world.deliver(FromNode::Desired(set));
+    old_set.runners.clear();
+    world.deliver(FromNode::Desired(old_set));
     while world.step() {}
     assert!(world.live().contains(&key));
 }
@@ -82,7 +91,7 @@ fn p14_a_newer_full_set_stops_the_runners_it_does_not_list() {
     run_all(&mut world);
     world.cluster.clear();
     world.index += 1;
-    let set = world.desired(true);
+    let set = world.desired(FULL);
     world.deliver(FromNode::Desired(set));
     while world.step() {}
     assert!(!world.live().contains(&key));
@@ -130,7 +139,7 @@ fn p1_an_older_incarnation_is_refused() {
 fn a_runner_stopped_before_its_start_is_reported_as_ended() {
     let mut world = connected();
     let key = world.launch();
-    world.want(&key, v1::Want::Stop, false);
+    world.want(&key, v1::Want::Stop, NO_FORCE);
     run_all(&mut world);
     world.exchange();
     let end = world.cluster[&key].ended.clone().unwrap();
@@ -145,7 +154,7 @@ fn repeated_stops_are_sent_once_without_force_and_once_with_it() {
     run_all(&mut world);
     for force in [false, false, true, true] {
         world.want(&key, v1::Want::Stop, force);
-        let desired = world.desired(false);
+        let desired = world.desired(PARTIAL);
         world.deliver(FromNode::Desired(desired));
     }
     let sent: Vec<bool> = world
@@ -162,7 +171,7 @@ fn a_set_in_several_frames_takes_effect_with_its_last_frame() {
     while world.step() {}
     let first = world.launch();
     let second = world.launch();
-    let whole = world.desired(true);
+    let whole = world.desired(FULL);
     for (position, key) in [&first, &second].into_iter().enumerate() {
         let mut part = whole.clone();
         part.index = Some(world.position().into());
@@ -179,12 +188,12 @@ fn a_set_in_several_frames_takes_effect_with_its_last_frame() {
 #[test]
 fn a_full_disk_postpones_starts_and_reports_why() {
     let mut world = connected();
-    world.set_disk(true);
+    world.set_disk(DISK_FULL);
     let key = world.launch();
     run_all(&mut world);
     assert_eq!(world.core.report(&key).unwrap().reason, "disk_full");
     assert!(world.durable_seen < key.epoch(), "the index on disk stays below a postponed start");
-    world.set_disk(false);
+    world.set_disk(!DISK_FULL);
     while world.step() {}
     assert!(world.live().contains(&key));
 }
@@ -269,7 +278,7 @@ fn an_acknowledged_end_is_reported_again_if_the_cluster_has_lost_it() {
     run_all(&mut world);
     world.exchange();
     assert!(world.cluster[&key].ended.is_none(), "only a full set triggers a new report");
-    let full = world.desired(true);
+    let full = world.desired(FULL);
     world.deliver(FromNode::Desired(full));
     while world.step() {}
     world.exchange();
@@ -298,6 +307,7 @@ fn p5_a_grant_counts_only_as_the_echo_of_a_renewal() {
     }));
     assert_eq!(world.core.last_rtt_us(), 0);
     let mut invented = renewal.clone().unwrap();
+    // `b0_ns` is the time at which the renewal was built.
     invented.b0_ns -= 1;
     world.deliver(FromNode::Grant(v1::Grant { renewal: Some(invented), ..Default::default() }));
     assert_eq!(world.core.last_rtt_us(), 0, "no renewal was sent then");
@@ -308,9 +318,10 @@ fn p5_a_grant_counts_only_as_the_echo_of_a_renewal() {
 #[test]
 fn unusable_orders_are_ignored() {
     let mut world = connected();
-    let mut desired = world.desired(false);
+    let mut desired = world.desired(PARTIAL);
     desired.index = Some(v1::Epoch { incarnation: 1, index: 50 });
     desired.runners = vec![
+        // In turn: an invalid id, no epoch, an unknown `want`, and an epoch above the set's index.
         v1::DesiredRunner { runner: "../../etc".into(), ..Default::default() },
         v1::DesiredRunner { runner: "0000000001".into(), epoch: None, ..Default::default() },
         v1::DesiredRunner {

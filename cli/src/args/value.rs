@@ -57,7 +57,7 @@ pub(crate) fn label_change(text: &str) -> Result<LabelChange, String> {
     }
 }
 
-/// Parses an RFC 3339 time, or a duration that means so long ago (`10m`). Returns milliseconds since the Unix epoch.
+/// Parses an RFC 3339 time, or a duration such as `10m`, which means that long ago. Returns milliseconds since the Unix epoch.
 pub(crate) fn point_in_time(text: &str) -> Result<i64, String> {
     point_in_time_at(text, Timestamp::now())
 }
@@ -74,13 +74,13 @@ fn point_in_time_at(text: &str, now: Timestamp) -> Result<i64, String> {
     }
 }
 
-/// Converts an optional time for a request, in which 0 means that no time was given.
+/// Converts an optional result of [`point_in_time`] for a request. There, 0 means that no time was given.
 pub(crate) fn unix_ms(at: Option<i64>) -> u64 {
     at.and_then(|at| u64::try_from(at).ok()).unwrap_or(0)
 }
 
-/// A position in the event log, as given to `--since` and similar options. An event id has three parts: the cluster's incarnation
-/// (a number that each restore from a backup raises), the Raft log index, and the event's ordinal within that log entry.
+/// A position in the event log, as given to `--since` and similar options. An event id has three parts: the cluster's incarnation,
+/// the Raft log index, and the event's ordinal within that log entry. The incarnation is a number that each restore from a backup raises.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum EventPosition {
     /// After exactly this event.
@@ -105,9 +105,10 @@ pub(crate) fn event_position(text: &str) -> Result<EventPosition, String> {
     }
 }
 
-/// Parses the name of an adapter, which is the code that drives one kind of coding agent (such as `claude` or `codex`).
+/// Parses the kind of a coding agent, such as `claude` or `codex`.
 pub(crate) fn agent() -> impl TypedValueParser<Value = Kind> {
     PossibleValuesParser::new(Kind::ALL.map(Kind::name))
+        // Only known names get this far, so the fallback is never used.
         .map(|name| Kind::parse(&name).unwrap_or(Kind::Command))
 }
 

@@ -12,7 +12,7 @@ use crate::complete;
 use crate::errors::Result;
 use crate::view;
 
-// The argument of the commands that take only a runner.
+// The argument of the commands that take only a runner. This is no doc comment, because clap would use it as their help text.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct RunnerArg {
     /// Name, id or unique id prefix.

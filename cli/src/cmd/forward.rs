@@ -1,4 +1,5 @@
-//! The `forward` command, which forwards a loopback port on this machine to a port that a session listens on at its host.
+//! The `forward` command, which forwards a loopback port on this machine to a port on the host where a session runs. Each
+//! connection goes through its own *tunnel*, a byte stream through the cluster.
 
 use std::net::Ipv4Addr;
 use std::process::ExitCode;
@@ -29,6 +30,7 @@ pub(crate) struct ForwardArgs {
     ports: Option<(Option<u16>, u16)>,
 }
 
+/// Parses `[LOCAL:]PORT` into the local port, if given, and the port on the host.
 fn parse_ports(text: &str) -> std::result::Result<(Option<u16>, u16), String> {
     let port = |text: &str| {
         text.parse().map_err(|_| format!("{text:?} is not a port: 3000 or 8080:3000 is expected"))
@@ -44,6 +46,7 @@ fn parse_ports(text: &str) -> std::result::Result<(Option<u16>, u16), String> {
 pub(crate) async fn run(app: &App, args: ForwardArgs) -> Result<ExitCode> {
     let session = session::get(app, &args.session).await?;
     let (local, requested_port) = args.ports.map_or((None, None), |(local, port)| (local, Some(port)));
+    // The summary has the port that the session was given as $PORT.
     let port = requested_port.unwrap_or_else(|| session::summary(&session).port.try_into().unwrap_or(0));
     let listener = match TcpListener::bind((Ipv4Addr::LOCALHOST, local.unwrap_or(port))).await {
         Err(_) if local.is_none() => TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await,
@@ -59,31 +62,34 @@ pub(crate) async fn run(app: &App, args: ForwardArgs) -> Result<ExitCode> {
         &sentence,
         serde_json::json!({"session": session.id, "address": address, "port": port}),
     )?;
-    let mut open = FuturesUnordered::new();
+    let mut connections = FuturesUnordered::new();
     loop {
         tokio::select! {
-            accepted = listener.accept(), if open.len() < CONNECTIONS_MAX => {
-                open.push(forward_connection(app, &session.id, requested_port, accepted.map_err(cannot("accept a connection"))?.0));
+            accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => {
+                let (stream, _) = accepted.map_err(cannot("accept a connection"))?;
+                connections.push(forward_connection(app, &session.id, requested_port, stream));
             }
-            Some(ended) = open.next() => ended.unwrap_or_else(|failure| failure.print()),
+            Some(ended) = connections.next() => ended.unwrap_or_else(|failure| failure.print()),
         }
     }
 }
 
+/// Copies bytes both ways between `stream` and a port on the host of the session `id`. Without `port`, it uses the session's own.
 async fn forward_connection(app: &App, id: &str, port: Option<u16>, mut stream: TcpStream) -> Result<()> {
     let session = session::get(app, id).await?;
     let port = port.map_or_else(|| session::summary(&session).port, u32::from);
     let (sender, mut receiver) = tunnel::open(app, &session, Purpose::Port(port)).await?;
     stream.set_nodelay(true).ok();
-    let (from, mut to) = stream.split();
+    let (from_local, mut to_local) = stream.split();
     let copy_responses = async {
         while let Some(output) = receiver.next().await?
-            && to.write_all(&output.data).await.is_ok()
+            && to_local.write_all(&output.data).await.is_ok()
         {}
         Ok(())
     };
+    // When the local side has finished sending, responses still flow. `drop` ignores the progress reports of `send_all`.
     tokio::select! {
-        Err(_) = sender.send_all(from, drop) => Ok(()),
+        Err(_) = sender.send_all(from_local, drop) => Ok(()),
         result = copy_responses => result,
     }
 }

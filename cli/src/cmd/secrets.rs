@@ -19,7 +19,7 @@ use crate::view::table::Table;
 use crate::view::time;
 use crate::{client, complete, view};
 
-/// Reading stops here. This is more than the largest value that the cluster accepts, even in UTF-16.
+/// The most bytes that are read for a value. This is more than the largest value that the cluster accepts, even in UTF-16.
 const READ_BYTES_MAX: usize = 128 * 1024;
 
 #[derive(Debug, Clone, Args)]
@@ -51,6 +51,7 @@ enum Action {
 
 pub(crate) async fn run(app: &App, args: SecretsArgs) -> Result<ExitCode> {
     let (client, project) = (app.client()?, args.project.unwrap_or_default());
+    // The new value and the name of the secret to change. No value means that it is removed.
     let change = match args.action {
         Some(Action::Set { name }) if name.contains('=') => {
             return Err(Failure::usage("the value of a secret cannot be given as an argument")
@@ -74,6 +75,7 @@ pub(crate) async fn run(app: &App, args: SecretsArgs) -> Result<ExitCode> {
         };
         client.mutate("change the secret", None, call).await?;
     }
+    // Every action ends by listing the secrets.
     let call = async |channel| {
         client::secrets(channel).list_secrets(ListSecretsRequest { project: project.clone() }).await
     };
@@ -95,17 +97,17 @@ pub(crate) async fn run(app: &App, args: SecretsArgs) -> Result<ExitCode> {
     OK
 }
 
-/// A guard that keeps the terminal's echo off. Dropping it restores the echo, which also happens on Ctrl-C.
+/// A guard that keeps the terminal's echo off. It holds the earlier settings and restores them when it is dropped, also after Ctrl-C.
 struct HiddenInput(Termios);
 
 impl HiddenInput {
     fn prompt(name: &str) -> std::io::Result<Self> {
-        let before = Self(tcgetattr(std::io::stdin())?);
-        let mut hidden = before.0.clone();
+        let guard = Self(tcgetattr(std::io::stdin())?);
+        let mut hidden = guard.0.clone();
         hidden.local_modes = (hidden.local_modes - LocalModes::ECHO) | LocalModes::ECHONL;
         tcsetattr(std::io::stdin(), OptionalActions::Now, &hidden)?;
         write!(std::io::stderr(), "{name} (not shown): ")?;
-        Ok(before)
+        Ok(guard)
     }
 }
 
@@ -118,13 +120,14 @@ impl Drop for HiddenInput {
 /// Reads a secret value from a hidden prompt on a terminal, or else from stdin.
 pub(super) async fn read_value(name: &str) -> Result<String> {
     let read_failure = cannot("read the value");
-    let hidden = std::io::stdin()
+    let prompt = std::io::stdin()
         .is_terminal()
         .then(|| HiddenInput::prompt(name))
         .transpose()
         .map_err(&read_failure)?;
     let (mut input, mut bytes) = (Input::open().map_err(&read_failure)?, Vec::new());
-    while bytes.len() < READ_BYTES_MAX && !(hidden.is_some() && bytes.ends_with(b"\n")) {
+    // A typed value ends with its line, and a piped one with the input.
+    while bytes.len() < READ_BYTES_MAX && !(prompt.is_some() && bytes.ends_with(b"\n")) {
         match input.next().await.map_err(&read_failure)? {
             chunk if chunk.is_empty() => break,
             chunk => bytes.extend(chunk),

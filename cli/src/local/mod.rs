@@ -1,5 +1,6 @@
-//! The local cluster, which `up` starts on this machine. Its nodes and agents are separate processes, and a supervisor process
-//! restarts them when they die. All their files are in one state directory, which [`Layout`] describes.
+//! The local cluster, which `stratavore up` starts on this machine and `stratavore down` stops. Its nodes and agents are separate
+//! processes, and a supervisor process restarts them when they die. All their files are in one state directory, which [`Layout`]
+//! describes.
 
 pub(crate) mod child;
 pub(crate) mod foreground;
@@ -76,9 +77,9 @@ impl Layout {
         self.root.join("processes.json")
     }
 
-    /// A marker file that `down` creates when no node was running to record that the runners were stopped. While it exists, the
-    /// supervisor starts no agent, because restart policies would bring those runners back. The next `up` reports the stops and
-    /// removes it.
+    /// A marker file that `down` creates if it has stopped the runners but could not tell the cluster, because no node was running. While
+    /// the file exists, the supervisor starts no agent, because restart policies would bring those runners back. The next `up` reports
+    /// the stops and removes the file.
     pub(crate) fn unreported_stop_marker(&self) -> PathBuf {
         self.root.join("ended-untold")
     }
@@ -110,7 +111,7 @@ impl Layout {
     /// Takes the lock that allows only one `up` or `down` at a time. Dropping the file releases it.
     ///
     /// # Errors
-    /// Fails with exit code 5 when another `up` or `down` holds the lock.
+    /// Fails with [`Exit::Conflict`] when another `up` or `down` holds the lock.
     pub(crate) fn lock(&self) -> Result<File> {
         let failed = |error: std::io::Error| {
             Failure::new(Exit::Generic, format!("cannot lock {}", self.root.display()))

@@ -14,6 +14,7 @@ use super::time;
 use crate::args::Output;
 use crate::errors::Result;
 
+/// The headings of the columns by which the bill can be grouped.
 const GROUPS: [&str; 6] = ["PROJECT", "PERSON", "MODEL", "HOST", "ACCOUNT", "DAY"];
 /// The names of the numbers in a line of the bill, in the order in which [`figures`] returns them.
 const FIGURES: [&str; 9] = [
@@ -55,19 +56,20 @@ pub(crate) fn budgets(output: Output, budgets: &[Budget]) -> Result<()> {
     super::list(output, "BudgetList", budgets.iter().map(budget_json).collect(), || {
         let mut table =
             Table::new(&["SCOPE", "PERIOD", "AMOUNT", "SPENT", "GRANTED", "ACTION", "RENEWS IN", "ZONE"])
+                // A complete table never cuts or drops a column.
                 .complete(true);
         for budget in budgets {
-            let shown = |n: u64| amount(budget, n);
+            let in_unit = |n: u64| amount(budget, n);
             let percent = budget.spent.saturating_mul(100).checked_div(budget.amount).unwrap_or(100);
             table.row(vec![
                 budget.scope.as_str().into(),
                 budget.period.as_str().into(),
-                shown(budget.amount).into(),
+                in_unit(budget.amount).into(),
                 Cell::styled(
                     if budget.exhausted { BAD } else { PLAIN },
-                    format!("{} ({percent} %)", shown(budget.spent)),
+                    format!("{} ({percent} %)", in_unit(budget.spent)),
                 ),
-                shown(budget.granted).into(),
+                in_unit(budget.granted).into(),
                 budget.action.as_str().into(),
                 if budget.period == "total" {
                     "never".into()
@@ -81,11 +83,13 @@ pub(crate) fn budgets(output: Output, budgets: &[Budget]) -> Result<()> {
     })
 }
 
+/// Prints the budgets, and the sessions that hold a grant or wait for one.
 pub(crate) fn explanation(output: Output, answer: &ListBudgetsResponse) -> Result<()> {
     if output == Output::Json {
-        let session = |it: &BudgetUser| {
-            let granted = it.granted.map(|cost| json!({"tokens": cost.tokens, "micro_usd": cost.micro_usd}));
-            json!({"name": it.session, "host": it.host, "granted": granted, "waits": non_empty(&it.refusal)})
+        let session = |row: &BudgetUser| {
+            let granted = row.granted.map(|cost| json!({"tokens": cost.tokens, "micro_usd": cost.micro_usd}));
+            let waits = non_empty(&row.refusal);
+            json!({"name": row.session, "host": row.host, "granted": granted, "waits": waits})
         };
         let budgets: Value = answer.budgets.iter().map(budget_json).collect();
         let sessions: Value = answer.sessions.iter().map(session).collect();
@@ -111,19 +115,21 @@ pub(crate) fn explanation(output: Output, answer: &ListBudgetsResponse) -> Resul
     super::print(&format!("\n{}", table.render(None)))
 }
 
+/// Returns the numbers of a line of the bill, as [`FIGURES`] names them.
 pub(super) fn figures(line: &BillLine) -> [u64; 9] {
-    let it = line.usage.unwrap_or_default();
-    let tokens = [it.output, it.cache_read, it.cache_write].into_iter().fold(it.input, u64::saturating_add);
+    let usage = line.usage.unwrap_or_default();
+    let other_tokens = [usage.output, usage.cache_read, usage.cache_write];
+    let tokens = other_tokens.into_iter().fold(usage.input, u64::saturating_add);
     [
-        it.requests,
-        it.input,
-        it.output,
-        it.cache_read,
-        it.cache_write,
+        usage.requests,
+        usage.input,
+        usage.output,
+        usage.cache_read,
+        usage.cache_write,
         tokens,
         line.estimated_tokens,
         line.unpriced_tokens,
-        it.micro_usd,
+        usage.micro_usd,
     ]
 }
 
@@ -131,6 +137,7 @@ const fn billing(subscription: bool) -> &'static str {
     if subscription { "subscription" } else { "api" }
 }
 
+/// Returns one row of the bill: the names of its group, its kind of billing, and its figures.
 fn cells(mut group: Vec<String>, subscription: bool, [counts @ .., micro_usd]: [u64; 9]) -> Vec<String> {
     group.push(billing(subscription).into());
     group.extend(counts.map(|count| count.to_string()));
@@ -138,6 +145,7 @@ fn cells(mut group: Vec<String>, subscription: bool, [counts @ .., micro_usd]: [
     group
 }
 
+/// Prints the bill. `by` names what it is grouped by, and each line's `group` has one value for each of these names.
 pub(crate) fn bill(output: Output, by: &[String], lines: &[BillLine]) -> Result<()> {
     let item = |line: &BillLine| -> Value {
         let group = by.iter().map(String::as_str).zip(line.group.iter().map(|name| json!(non_empty(name))));
@@ -157,6 +165,7 @@ pub(crate) fn bill(output: Output, by: &[String], lines: &[BillLine]) -> Result<
             "INPUT",
             "OUTPUT",
         ]);
+        // Usage under a subscription and usage through the API each get their own total.
         for part in lines.chunk_by(|one, next| one.subscription == next.subscription) {
             let mut row = |group, figures| {
                 table.row(cells(group, part[0].subscription, figures).into_iter().map(Cell::from).collect())
@@ -173,6 +182,7 @@ pub(crate) fn bill(output: Output, by: &[String], lines: &[BillLine]) -> Result<
     })
 }
 
+/// Returns the bill as CSV. The last figure, `micro_usd`, is replaced by dollars.
 pub(crate) fn csv(by: &[String], lines: &[BillLine]) -> String {
     let head = format!("{},billing,{},usd\r\n", by.join(","), FIGURES[..8].join(","));
     let row = |line: &BillLine| {
@@ -186,13 +196,13 @@ pub(crate) fn csv(by: &[String], lines: &[BillLine]) -> String {
 }
 
 pub(crate) fn prices(output: Output, list: &PriceList) -> Result<()> {
-    let kinds = |it: &Price| {
+    let kinds = |price: &Price| {
         [
-            ("input", it.input),
-            ("output", it.output),
-            ("cache_read", it.cache_read),
-            ("cache_write", it.cache_write),
-            ("cache_write_1h", it.cache_write_1h),
+            ("input", price.input),
+            ("output", price.output),
+            ("cache_read", price.cache_read),
+            ("cache_write", price.cache_write),
+            ("cache_write_1h", price.cache_write_1h),
         ]
     };
     if output == Output::Json {
@@ -211,12 +221,13 @@ pub(crate) fn prices(output: Output, list: &PriceList) -> Result<()> {
     super::print(&text)
 }
 
+/// Prints the rate limits of the accounts at model providers. Each window is one of a provider's usage limits.
 pub(crate) fn limits(output: Output, accounts: &[Account]) -> Result<()> {
-    let at = |ms: u64| time::rfc3339(ms.cast_signed());
-    let window = |it: &RateWindow| json!({"name": it.name, "percent_left": it.percent_left, "resets_at": at(it.resets_ms)});
+    let date = |ms: u64| time::rfc3339(ms.cast_signed());
+    let window = |it: &RateWindow| json!({"name": it.name, "percent_left": it.percent_left, "resets_at": date(it.resets_ms)});
     let limit = |it: &RateLimit| {
         let windows: Value = it.windows.iter().map(window).collect();
-        json!({"model": it.model, "throttled_until": at(it.until_ms), "windows": windows, "seen_at": at(it.seen_ms)})
+        json!({"model": it.model, "throttled_until": date(it.until_ms), "windows": windows, "seen_at": date(it.seen_ms)})
     };
     let item = |it: &Account| json!({"name": it.name, "sessions": it.sessions, "limits": Value::from_iter(it.limits.iter().map(limit))});
     super::list(output, "AccountList", accounts.iter().map(item).collect(), || {
@@ -233,7 +244,7 @@ pub(crate) fn limits(output: Output, accounts: &[Account]) -> Result<()> {
                 let row = [
                     account.name.clone(),
                     limit.model.clone(),
-                    at(limit.until_ms).unwrap_or_default(),
+                    date(limit.until_ms).unwrap_or_default(),
                     limit.windows.iter().map(left).collect::<Vec<_>>().join(", "),
                     time::age(limit.seen_ms.cast_signed()),
                     account.sessions.join(" "),

@@ -1,4 +1,6 @@
-//! Tests of the CPU and memory quotas. `Lab` is an in-memory cluster. A share is what a runner counts as if its launch requested no amount.
+//! Tests of the CPU and memory quotas. `Lab` is an in-memory cluster. If a launch requests no amount of CPU or memory, its runners
+//! count against the quotas with a default amount, their *share*.
+//!
 //! `god` is an operator's reason for exempting a runner from quotas and budgets, and is empty for other runners.
 
 use super::*;
@@ -8,12 +10,17 @@ use crate::id::RunnerId;
 use crate::lab::Lab;
 use crate::runner::QUOTA_REACHED;
 
+/// A number of slots for a host, or of runners for a project, that no test reaches.
+const AMPLE: u32 = 9;
+
+/// Sets the memory quota of a project, or of the whole cluster for `None`. 0 means no quota.
 fn set_memory(lab: &mut Lab, project: Option<&str>, mib: u64) {
     let project = project.map(|name| name.parse().unwrap());
     let set = SetResourceQuotas { project, memory_bytes: Some(mib * MIB), ..Default::default() };
     lab.user(Command::SetResourceQuotas(set)).unwrap();
 }
 
+/// Launches `count` runners in the project "web", after `change` has adjusted their spec.
 fn launch(
     lab: &mut Lab,
     count: usize,
@@ -25,6 +32,7 @@ fn launch(
     lab.user(Command::Launch(launch)).map(|_| ids)
 }
 
+/// A project's settings file with these quotas for runners and memory. 0 means not set.
 fn file(runners: u64, mib: u64) -> Option<Box<ProjectFile>> {
     let quotas = Quotas { runners, cpu_milli: 0, memory_bytes: mib * MIB };
     Some(Box::new(ProjectFile { quotas, ..Default::default() }))
@@ -32,7 +40,8 @@ fn file(runners: u64, mib: u64) -> Option<Box<ProjectFile>> {
 
 #[test]
 fn a_share_is_an_equal_part_that_the_file_can_only_lower() {
-    for (project, global, own, expected) in [
+    // The amounts are in MiB: the project's quota, the cluster's quota, the project's file, and the expected share.
+    for (project, global, project_file, expected) in [
         (0, 0, None, 0),
         (4096, 0, None, 1024),
         (1024, 0, None, 512),
@@ -46,10 +55,11 @@ fn a_share_is_an_equal_part_that_the_file_can_only_lower() {
         (0, 65_536, file(1, 999_999), 2048),
     ] {
         let mut lab = Lab::new();
-        lab.create_project("web", 4).unwrap();
+        let max_runners = 4;
+        lab.create_project("web", max_runners).unwrap();
         set_memory(&mut lab, Some("web"), project);
         set_memory(&mut lab, None, global);
-        let spec = RunnerSpec { file: own, ..Default::default() };
+        let spec = RunnerSpec { file: project_file, ..Default::default() };
         let share = share(&lab.state, &lab.project("web").name, &spec);
         assert_eq!(
             share,
@@ -62,8 +72,8 @@ fn a_share_is_an_equal_part_that_the_file_can_only_lower() {
 #[test]
 fn a_new_quota_also_applies_to_runners_that_were_already_waiting() {
     let mut lab = Lab::new();
-    let host = lab.host("a", 9);
-    lab.create_project("web", 9).unwrap();
+    let host = lab.host("a", AMPLE);
+    lab.create_project("web", AMPLE).unwrap();
     let runners = lab.launch("web", 3);
     set_memory(&mut lab, None, 4096);
     lab.assign(runners[0], host).unwrap();
@@ -72,6 +82,7 @@ fn a_new_quota_also_applies_to_runners_that_were_already_waiting() {
     assert_eq!(lab.state.runner(runners[0]).unwrap().marks.share.memory_bytes, 2048 * MIB);
     let god = launch(&mut lab, 1, |spec| spec.god = "why".into()).unwrap()[0];
     lab.assign(god, host).unwrap();
+    // The use of the whole cluster: runners, CPU and memory.
     assert_eq!(lab.state.quota_use(None), [3, 0, u128::from(4096 * MIB)]);
     set_memory(&mut lab, None, 0);
     lab.assign(runners[2], host).unwrap();
@@ -80,8 +91,8 @@ fn a_new_quota_also_applies_to_runners_that_were_already_waiting() {
 #[test]
 fn oversized_launches_are_refused_and_no_queue_counts_queued_runners() {
     let mut lab = Lab::new();
-    lab.host("a", 9);
-    lab.create_project("web", 9).unwrap();
+    lab.host("a", AMPLE);
+    lab.create_project("web", AMPLE).unwrap();
     set_memory(&mut lab, Some("web"), 100);
     let large = launch(&mut lab, 1, |spec| spec.memory_bytes = 101 * MIB).unwrap_err();
     assert_eq!(large.message, "the quota max-memory of project web is 100 MiB, and this needs 101 MiB");

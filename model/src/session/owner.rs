@@ -1,6 +1,6 @@
 //! How a runner becomes the owner of a session, and what the runner's end means for the session. A session has at most one owner: the
-//! runner that currently runs its agent program (rule S1 in docs/protocol.md). The launch, restart and move commands use this. An epoch is
-//! one start of a runner.
+//! runner that currently runs its agent program (rule S1 in docs/protocol.md). The launch, restart and move commands use this module. An
+//! epoch is one start of a runner.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::runner::{RunnerRecord, RunnerSpec, RunnerState};
 use crate::state::State;
 use crate::tx::Tx;
 
-/// If this many hosts die under a session within [`LOSSES_MS`], the session may be what kills them.
+/// If this many hosts die while running one session within [`LOSSES_MS`], that session may be what kills them.
 const LOSSES_MAX: usize = 3;
 const LOSSES_MS: u64 = 60 * 60 * 1000;
 /// The end reason of a runner whose session is not resumed because of [`LOSSES_MAX`].
@@ -29,7 +29,8 @@ const NOT_STARTED: i32 = 125;
 const NAME_BYTES_MAX: usize = 128;
 const MESSAGE_BYTES_MAX: usize = 16 * 1024;
 
-/// Checks the session of a launch of `count` runners, and decides where they work.
+/// Checks the session that a launch of `count` runners asks for, and completes `spec`. A resumed session keeps its origin (what it was
+/// copied from) and its parent. An `Auto` workspace becomes a git worktree unless one runner can have the directory to itself.
 pub(crate) fn complete(
     state: &State,
     project: &ProjectName,
@@ -38,6 +39,7 @@ pub(crate) fn complete(
 ) -> Result<(), Rejected> {
     check_requested_host(state, spec)?;
     let Some(wanted) = spec.session.as_deref_mut() else { return Ok(()) };
+    // The scope is the name under which the origin is stored.
     let scope = wanted.origin.as_ref().map(|origin| &origin.scope);
     let longest =
         [&wanted.agent, &wanted.needs, &wanted.home].into_iter().chain(scope).map(String::len).max();
@@ -59,14 +61,14 @@ pub(crate) fn complete(
         wanted.origin = session.spec.session.as_ref().and_then(|before| before.origin.clone());
         spec.parent.clone_from(&session.spec.parent);
     }
-    let works_there = |session: &SessionRecord| {
+    let uses_workdir = |session: &SessionRecord| {
         let in_place = |other: &SessionSpec| matches!(other.workspace, Workspace::Auto | Workspace::Path);
         session.spec.workdir == spec.workdir
             && session.spec.session.as_deref().is_some_and(in_place)
             && session.owner(state).is_some()
     };
     if wanted.workspace == Workspace::Auto
-        && (count > 1 || wanted.origin.is_some() || state.sessions().any(works_there))
+        && (count > 1 || wanted.origin.is_some() || state.sessions().any(uses_workdir))
     {
         wanted.workspace = Workspace::Worktree;
     }
@@ -84,7 +86,7 @@ fn check_requested_host(state: &State, spec: &RunnerSpec) -> Result<(), Rejected
     }
 }
 
-/// Refuses a host that cannot take the session now.
+/// Refuses a host that cannot take the session now. A *misfit* is a reason why a runner does not fit on a host.
 pub(crate) fn check_fits(
     state: &State,
     session: &SessionRecord,
@@ -98,25 +100,28 @@ pub(crate) fn check_fits(
     Err(Rejected::new(Code::NoHost, message, "look at `stratavore hosts`, or name another"))
 }
 
-/// Turns an exit with [`NOT_STARTED`] into a failed start if the session was resuming automatically. No person is there to read the error
-/// then, and another host may work.
+/// Turns an exit with [`NOT_STARTED`] into a failed start if the session was resuming automatically. In that case nobody is there to
+/// read the error, and the start may succeed on another host.
 pub(crate) fn detect_failed_start(runner: &RunnerRecord, end: &mut End) {
-    let continues =
+    // The agent "command" is a plain command, not a coding agent.
+    let is_resuming =
         runner.restarts > 0 && runner.spec.session.as_ref().is_some_and(|spec| spec.agent != "command");
     if let Some(exit) = end
         .exit
         .as_mut()
-        .filter(|exit| continues && exit.code == Some(NOT_STARTED) && exit.reason == "exited")
+        .filter(|exit| is_resuming && exit.code == Some(NOT_STARTED) && exit.reason == "exited")
     {
         (end.state, end.reason, exit.reason) =
             (RunnerState::Failed, "start_failed".into(), "start_failed".into());
     }
 }
 
-/// Makes a runner that is being launched the owner of its session, if it asks for one.
+/// Makes a runner that is being launched the owner of the session that its spec asks for, if any. Creates or updates the
+/// row of that session.
 pub(crate) fn take(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> RunnerRecord {
     let Some(wanted) = runner.spec.session.as_deref() else { return runner };
     let before = tx.state().session(wanted.id).filter(|_| wanted.resumes).cloned();
+    // For a new session, `wanted.id` is only a seed. Every node must derive the same id from it.
     let hash = canonical::hash(&(wanted.id, runner.id));
     let new_id = Builder::from_random_bytes(std::array::from_fn(|at| hash[at])).into_uuid();
     let id = if wanted.resumes { wanted.id } else { new_id };
@@ -125,14 +130,14 @@ pub(crate) fn take(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> RunnerRecord {
         session: Some(Box::new(SessionSpec { id, ..wanted.clone() })),
         ..(*runner.spec).clone()
     };
-    // `resume --host` only chooses where it resumes now, and does not pin a session that was unpinned.
+    // `resume --host` only chooses the host for this start. A session that was free to run on any host stays so.
     let requested_host = runner.pinned;
     if before.as_ref().is_some_and(|before| before.spec.host.is_empty()) {
         (runner.pinned, spec.host) = (None, String::new());
     }
     runner.spec = Arc::new(spec);
     let now = tx.now();
-    let (created_by, created_at, joint, summary) = match before {
+    let (created_by, created_at, resume_point, summary) = match before {
         Some(before) => (before.created_by, before.created_at, before.resume_point, before.summary),
         None => (runner.created_by.clone(), now, None, Summary::default()),
     };
@@ -143,8 +148,8 @@ pub(crate) fn take(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> RunnerRecord {
         spec: Arc::clone(&runner.spec),
         created_by,
         runner: Some(runner.id),
-        resume_point: joint,
-        requested_host: requested_host,
+        resume_point,
+        requested_host,
         summary,
         created_at,
         active_at: now,
@@ -159,6 +164,7 @@ pub(crate) fn take(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> RunnerRecord {
 /// Refuses to restart an ended runner whose session has continued without it.
 pub(crate) fn check_still_owns(state: &State, runner: &RunnerRecord) -> Result<(), Rejected> {
     match &runner.spec.session {
+        // `of_runner` finds the session only if this runner was the last to own it.
         Some(wanted) if of_runner(state, runner).is_none() => {
             let message =
                 format!("the session of runner {} has had another runner since, or is gone", runner.id);
@@ -168,19 +174,20 @@ pub(crate) fn check_still_owns(state: &State, runner: &RunnerRecord) -> Result<(
     }
 }
 
-/// Records the end of an epoch in the session's row. Returns false if so many hosts have died under the session that it must not resume
-/// automatically.
+/// Records the end of an epoch in the session's row. Returns false if so many hosts have died while running the session that it must
+/// not resume automatically.
 pub(crate) fn record_end_and_may_resume(tx: &mut Tx<'_>, runner: &RunnerRecord, reason: &str) -> bool {
     let Some(mut session) = of_runner(tx.state(), runner).cloned() else { return true };
     let now = tx.now();
-    let died = [HOST_FENCED, HOST_REBOOTED].contains(&reason);
+    // A host is fenced when it has been silent for so long that its runners count as dead.
+    let host_died = [HOST_FENCED, HOST_REBOOTED].contains(&reason);
     session.losses.retain(|at| now.since(*at) < LOSSES_MS);
-    session.losses.extend(died.then_some(now));
+    session.losses.extend(host_died.then_some(now));
     session.active_at = now;
-    let continues = session.losses.len() < LOSSES_MAX;
-    if !continues {
+    let may_resume = session.losses.len() < LOSSES_MAX;
+    if !may_resume {
         session.losses.clear();
     }
     tx.put(session.into());
-    continues
+    may_resume
 }

@@ -1,10 +1,12 @@
 //! `State` holds all replicated rows and the indexes derived from them. This file has its read methods; [`State::put`] and
 //! [`State::remove`] are the only ways to change it.
 //!
-//! The digest is a hash over all rows, by which nodes check that their states are equal. The incarnation is a number that each recovery (a
-//! restore from a backup, or a forced recovery of a lost quorum) raises. Cluster time is the replicated clock, which follows the leader's
-//! timestamps in the log. A slot is a unit of a host's capacity; a runner takes one by default. The cluster remembers each recent request
-//! id with its reply in a dedup row, so that a retried request takes effect only once.
+//! - The *digest* is a hash over all rows, by which nodes check that their states are equal.
+//! - A *recovery* is a restore from a backup, or a forced recovery of a lost quorum. Each raises a number, the cluster's *incarnation*.
+//! - *Cluster time* is the replicated clock, which follows the leader's timestamps in the log.
+//! - A *slot* is a unit of a host's capacity. A runner takes one by default.
+//! - A *dedup row* holds a recent request id with its reply, so that a retried request takes effect only once.
+//! - To *trim* is to delete old rows that are no longer needed.
 
 mod channels;
 mod digest;
@@ -52,21 +54,30 @@ pub struct State {
     nodes: BTreeMap<NodeId, Arc<NodeRecord>>,
     users: BTreeMap<UserName, UserRecord>,
     hosts: BTreeMap<HostId, Arc<HostRecord>>,
+    /// The credentials of nodes, hosts and users, by the hash of the public key or secret.
     keys: BTreeMap<SpkiHash, KeyRecord>,
     tokens: BTreeMap<TokenId, Arc<TokenRecord>>,
     projects: BTreeMap<ProjectName, Arc<ProjectRecord>>,
     runners: BTreeMap<RunnerId, Arc<RunnerRecord>>,
     /// Keyed by request id first: nearly all ids differ, so the actors rarely need comparing.
     dedup: BTreeMap<(Uuid, Actor), Arc<DedupRecord>>,
+    /// The sizes and bounds of runs of consecutive events. The events themselves are not part of this struct.
     segments: BTreeMap<EventId, SegmentRecord>,
+    /// How far the events have been exported to Postgres and RabbitMQ.
     history: Option<Arc<HistoryRecord>>,
     sessions: BTreeMap<Uuid, Arc<SessionRecord>>,
+    /// Keyed by the holder (a person or a project) and the name.
     secrets: BTreeMap<(String, String), Arc<SecretRecord>>,
     schedules: BTreeMap<String, Arc<ScheduleRecord>>,
+    /// Budgets and the usage of models.
     spending: BTreeMap<String, Arc<Spending>>,
+    /// What coding agents have asked people.
     questions: inbox::Questions,
+    /// The rules that answer such questions automatically.
     policies: BTreeMap<String, Arc<crate::inbox::PolicyRecord>>,
+    /// People's destinations for notifications.
     channels: BTreeMap<String, Arc<ChannelRecord>>,
+    /// Lookup tables and totals that are derived from the rows.
     index: Index,
     lazy_digest: LazyDigest,
 }
@@ -84,6 +95,7 @@ impl State {
         let mut state = Self::new();
         for mut row in rows {
             if let Row::Runner(runner) = &mut row {
+                // The runners of one launch share one copy of their spec, to save memory.
                 state.share_with_launch(runner);
             }
             state.lazy_digest.add_row(&row);
@@ -219,7 +231,7 @@ impl State {
         self.index.loads.get(&id).cloned().unwrap_or_default()
     }
 
-    /// Hosts that take new runners (ready, not cordoned), the one with the most free slots first.
+    /// Hosts that take new runners, the one with the most free slots first. They are ready, and no operator has cordoned them off.
     pub fn placeable(&self) -> impl Iterator<Item = (&HostRecord, HostLoad)> {
         let hosts = self.index.placeable.iter().rev();
         hosts.filter_map(|(_, id)| Some((self.hosts.get(id).map(Arc::as_ref)?, self.host_load(*id))))
@@ -265,7 +277,7 @@ impl State {
         self.index.keys_by_identity.range(range).filter_map(|(_, spki)| self.keys.get(spki))
     }
 
-    /// The keys of all nodes, removed and reserved ones included.
+    /// The keys of all nodes. This includes removed keys, and those reserved for a node that will restore a backup.
     pub fn node_keys(&self) -> impl Iterator<Item = &KeyRecord> {
         let range = (Actor::Node(NodeId(0)), [0; 32])..=(Actor::Node(NodeId(u64::MAX)), [0xff; 32]);
         self.index.keys_by_identity.range(range).filter_map(|(_, spki)| self.keys.get(spki))
@@ -332,6 +344,7 @@ impl State {
         &'a self,
         project: &ProjectName,
     ) -> impl Iterator<Item = &'a RunnerRecord> + use<'a> {
+        // All zeros give the lowest possible id.
         self.runners_of_from(project, RunnerId::from_random([0; RunnerId::LENGTH]))
     }
 
@@ -357,7 +370,8 @@ impl State {
         self.index.queue.iter().map(|(_, id)| *id)
     }
 
-    /// Queued runners whose back-off is not over at cluster time `now`, with its end, earliest first.
+    /// Queued runners that are still in their back-off, the pause before a restart, at cluster time `now`. Each comes with the time at
+    /// which its back-off ends, earliest first.
     pub fn backing_off(&self, now: Millis) -> impl Iterator<Item = (Millis, RunnerId)> + '_ {
         let later =
             self.index.backing_off.range((now.plus(1), RunnerId::from_random([0; RunnerId::LENGTH]))..);
@@ -370,7 +384,7 @@ impl State {
         self.index.ended_settled.iter().copied()
     }
 
-    /// How many runners show this state.
+    /// How many runners are shown to people as being in this state.
     #[must_use]
     pub const fn count(&self, state: ShownState) -> u32 {
         self.index.counts[state as usize]
@@ -402,12 +416,12 @@ impl State {
         from.take_while(move |(key, _)| key.starts_with(&prefix)).map(|(_, row)| row.as_ref())
     }
 
-    /// The rows from a key on.
+    /// The spending rows from the key `first` on.
     pub(crate) fn spending_from(&self, first: String) -> impl Iterator<Item = &Arc<Spending>> {
         self.spending.range(first..).map(|(_, row)| row)
     }
 
-    /// Each project that has spent tokens, with its total.
+    /// Each project that has spent model tokens, with its total.
     pub fn billed_tokens(&self) -> impl Iterator<Item = (&str, u64)> {
         let all = self.index.billed.iter();
         all.map(|(project, (_, tokens))| (project.as_str(), u64::try_from(*tokens).unwrap_or(u64::MAX)))

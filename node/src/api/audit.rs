@@ -1,4 +1,5 @@
-//! `AuditService`: lists who requested which change, and verifies the hash chain that protects this record against alteration.
+//! `AuditService`: lists who requested which change, and verifies that these records are unaltered. Each record is an event whose hash
+//! covers the previous event's hash. A *verb* is the name of the requested command.
 
 use stratavore_model::{Command, Rejected};
 use stratavore_proto::v1::{
@@ -23,10 +24,9 @@ impl Api {
         request: ListAuditRequest,
     ) -> Result<ListAuditResponse, ApiError> {
         if let Some(unknown) = request.verbs.iter().find(|verb| !Command::NAMES.contains(&verb.as_str())) {
-            let next = "use one that `stratavore audit list` shows, such as launch, kill or set_quota";
-            return Err(
-                Rejected::bad_argument("verbs", format!("there is no verb \"{unknown:.80}\""), next).into()
-            );
+            let next_step = "use one that `stratavore audit list` shows, such as launch, kill or set_quota";
+            let message = format!("there is no verb \"{unknown:.80}\"");
+            return Err(Rejected::bad_argument("verbs", message, next_step).into());
         }
         let user = request.actor.strip_prefix("user/").map(str::to_owned);
         let query = Query {
@@ -43,13 +43,14 @@ impl Api {
             ..Query::default()
         };
         let EventPage { found, next, previous, mut note } = Box::pin(self.search_history(query)).await?;
+        // An empty page may be due to a mistyped user name.
         if let Some(user) = user
             && found.is_empty()
             && !self.raft.read(|state| user.parse().is_ok_and(|name| state.user(&name).is_some()))
         {
             note = format!("the cluster has no user \"{user:.80}\"");
         }
-        Ok(ListAuditResponse { entries: found.into_iter().map(entry).collect(), next, previous, note })
+        Ok(ListAuditResponse { entries: found.into_iter().map(to_entry).collect(), next, previous, note })
     }
 
     pub(crate) async fn verify_audit(
@@ -58,29 +59,31 @@ impl Api {
         request: VerifyAuditRequest,
     ) -> Result<ResponseStream<VerifyAuditResponse>, ApiError> {
         self.confirm_read().await?;
+        // `None` requires the permission in all projects, because the hashes cover the events of all.
         self.raft.read(|state| who.require(state, None))?;
-        let (out, stream) = mpsc::channel(STREAM_QUEUE);
+        let (sender, receiver) = mpsc::channel(STREAM_QUEUE);
         let verification = Verification {
             history: self.history.clone(),
             raft: self.raft.clone(),
             since_ms: request.since_unix_ms,
-            out: out.clone(),
+            out: sender.clone(),
         };
-        self.spawn_stream_task(TaskKind::Subscription, out, verification.run());
-        Ok(ReceiverStream::new(stream))
+        self.spawn_stream_task(TaskKind::Subscription, sender, verification.run());
+        Ok(ReceiverStream::new(receiver))
     }
 }
 
-fn entry(found: Found) -> AuditEntry {
-    let Found { shown, request: [verb, arguments, outcome], .. } = found;
+fn to_entry(found: Found) -> AuditEntry {
+    let Found { shown: event, request: [verb, arguments, outcome], .. } = found;
     AuditEntry {
-        id: shown.id,
-        time_unix_ms: shown.time_unix_ms,
-        actor: shown.actor,
+        id: event.id,
+        time_unix_ms: event.time_unix_ms,
+        actor: event.actor,
         verb,
-        project: shown.project,
+        project: event.project,
         arguments,
         outcome,
-        abandoned: shown.abandoned,
+        // Set if a restore from a backup has undone the event.
+        abandoned: event.abandoned,
     }
 }

@@ -1,5 +1,8 @@
 //! `HistoryService`: searches past events, and checks the health of the optional servers that receive them. The leader copies events into
 //! Postgres (the projection) and publishes them to RabbitMQ (the relay). Events that have not arrived there yet are the backlog.
+//!
+//! `confirm_read` waits until a quorum confirms that this node's state is current. `self.history.shared.now()` is a snapshot of the
+//! progress of the projection and the relay.
 
 use std::time::Duration;
 
@@ -41,6 +44,7 @@ pub(super) struct EventPage {
     pub(super) found: Vec<Found>,
     pub(super) next: Option<EventId>,
     pub(super) previous: Option<EventId>,
+    /// A remark for the user about the results; usually empty.
     pub(super) note: String,
 }
 
@@ -67,6 +71,7 @@ impl Api {
             components.push(match name {
                 "api" => self.check_api().await,
                 "database" => {
+                    // The error that the projection is stuck on, if any.
                     let blocker = self.history.shared.now().projector;
                     let finding = with_blocker(self.history.check_database().await, blocker);
                     component_health(name, finding, self.projection_details())
@@ -85,11 +90,13 @@ impl Api {
         request.project = self.project_to_search(&who, request.project)?;
         let EventPage { found, next, previous, note } =
             Box::pin(self.search_history(query_of(request)?)).await?;
-        let mut events: Vec<_> = found.into_iter().map(|one| one.shown).collect();
+        // `shown` is the event in the form that the API returns.
+        let mut events: Vec<_> = found.into_iter().map(|hit| hit.shown).collect();
         self.raft.read(|state| event::name_runners(&mut events, state));
         Ok(ListHistoryResponse { events, next, source: self.history.source().to_owned(), previous, note })
     }
 
+    /// Publishes one page of past events again, to one RabbitMQ queue.
     pub(crate) async fn replay_history(
         &self,
         who: Authorized<Administer>,
@@ -127,29 +134,32 @@ impl Api {
         Ok(RebuildHistoryResponse {})
     }
 
+    /// Discards the oldest part of the backlog. If neither server is configured any more, it ends the export of events instead.
     pub(crate) async fn drop_history(
         &self,
         who: Authorized<Administer>,
         request: DropHistoryRequest,
     ) -> Result<DropHistoryResponse, ApiError> {
         let request_id = request.request_id;
-        let end = self.history.destination() == Destination::Nowhere;
+        let ends_export = self.history.destination() == Destination::Nowhere;
         let respond = |state: &State, reply: &Reply| {
             let history = state.history();
             let response = DropHistoryResponse {
                 upto: history.and_then(|history| history.dropped).map(id::event_id),
                 backlog_percent: u32::try_from(state.backlog().percent()).unwrap_or(u32::MAX),
-                wanted: !end,
+                wanted: !ends_export,
             };
             (*reply == Reply::Done).then_some(response)
         };
-        self.mutate(&who, &request_id, Ok(Command::DropHistory(DropHistory { end })), respond).await
+        let command = Command::DropHistory(DropHistory { end: ends_export });
+        self.mutate(&who, &request_id, Ok(command), respond).await
     }
 }
 
 impl Api {
     /// Searches for a page of events. An unknown project or runner gives an error instead of an empty page.
     pub(super) async fn search_history(&self, mut query: Query) -> Result<EventPage, ApiError> {
+        // Only with Postgres (`is_projected`) can a search do without a quorum.
         let is_current = match self.history.is_projected() {
             true => matches!(tokio::time::timeout(QUORUM_TIMEOUT, self.confirm_read()).await, Ok(Ok(()))),
             false => self.confirm_read().await.map(|()| true)?,
@@ -160,6 +170,7 @@ impl Api {
         let page = self.history.search(&self.raft, &query, is_current).await.map_err(unavailable)?;
         let Query { project, backwards, .. } = query;
         let exists = |state: &State| project.parse().is_ok_and(|name| state.project(&name).is_some());
+        // `stopped` is where the search ended if more events may follow. A removed project is still known if it has any event.
         if page.found.is_empty() && page.stopped.is_none() && !project.is_empty() && !self.raft.read(exists) {
             let message = format!("there is no project \"{project:.80}\"");
             let any_event = Query { project, limit: 1, ..Query::default() };
@@ -221,14 +232,14 @@ impl Api {
     /// Checks RabbitMQ. Messages that reached no queue are not a fault, but are mentioned, since they explain why a consumer receives
     /// nothing.
     async fn check_messaging(&self) -> ComponentHealth {
-        let now = self.history.shared.now();
-        let blocker = now.relay.clone().or_else(|| now.full_queue());
+        let progress = self.history.shared.now();
+        let blocker = progress.relay.clone().or_else(|| progress.full_queue());
         let mut component = component_health(
             "messaging",
             with_blocker(self.history.check_messaging().await, blocker),
             self.relay_details(),
         );
-        if let (Health::Well, Some((count, key))) = (component.health(), now.unrouted) {
+        if let (Health::Well, Some((count, key))) = (component.health(), progress.unrouted) {
             component
                 .message
                 .push_str(&format!("; no queue was bound for {count} messages, the last with the key {key}"));
@@ -263,24 +274,26 @@ impl Api {
     }
 
     fn projection_details(&self) -> Vec<HealthDetail> {
-        let now = self.history.shared.now();
-        let mut details = self.leader_detail(now.leads);
+        let progress = self.history.shared.now();
+        let mut details = self.leader_detail(progress.leads);
         let backlog = self.raft.read(State::backlog);
         details.push(detail("backlog", format!("{} % of the backlog limit", backlog.percent())));
-        details.extend(now.projected.map(|projected| detail("projected_upto", projected.upto)));
+        details.extend(progress.projected.map(|projected| detail("projected_upto", projected.upto)));
         details
     }
 
     fn relay_details(&self) -> Vec<HealthDetail> {
-        let now = self.history.shared.now();
-        let mut details = self.leader_detail(now.leads);
-        if now.leads {
-            details.push(detail("outbox_depth", now.outbox.depth));
-            details.push(detail("outbox_parked", now.parked));
+        let progress = self.history.shared.now();
+        let mut details = self.leader_detail(progress.leads);
+        if progress.leads {
+            // The outbox holds the unconfirmed messages. Parked ones were given up on, because a RabbitMQ queue stayed full.
+            details.push(detail("outbox_depth", progress.outbox.depth));
+            details.push(detail("outbox_parked", progress.parked));
         }
         details
     }
 
+    /// Says which node exports the events. `leads` is whether this node is the leader.
     fn leader_detail(&self, leads: bool) -> Vec<HealthDetail> {
         let leader = self.raft.metrics().leader;
         match leader {
@@ -292,6 +305,7 @@ impl Api {
 }
 
 fn query_of(request: ListHistoryRequest) -> Result<Query, Rejected> {
+    // Refuses a pattern that matches no type of event.
     check_types(&request.types, |pattern| !matching_types(std::slice::from_ref(pattern)).is_empty())?;
     Ok(Query {
         after: request.after.map(id::event_id_of),

@@ -1,5 +1,5 @@
 //! `NotifyService`: adds, lists, removes and tests notification channels. A channel is one person's destination for notifications, such
-//! as a Telegram chat or an e-mail address.
+//! as a Telegram chat or an e-mail address. Its messages may have buttons with which that person answers an agent's questions.
 
 use stratavore_model::channel::{self, ChannelRecord, Failure, Priority};
 use stratavore_model::command::{AddChannel, RemoveChannel};
@@ -15,6 +15,7 @@ use crate::notify::message::Message;
 use crate::notify::settings::{self, Settings};
 use crate::notify::{self, ticket};
 
+/// The longest text of a test message.
 const TEST_BYTES_MAX: usize = 2000;
 
 fn user_name<P>(who: &Authorized<P>) -> Result<&UserName, ApiError> {
@@ -27,7 +28,7 @@ fn user_name<P>(who: &Authorized<P>) -> Result<&UserName, ApiError> {
 impl Api {
     fn channel_to_proto(&self, state: &State, row: &ChannelRecord) -> v1::NotifyChannel {
         let (preferences, progress) = (&row.preferences, &row.progress);
-        let time = |minute: u32| format!("{:02}:{:02}", minute / 60, minute % 60);
+        let hh_mm = |minute: u32| format!("{:02}:{:02}", minute / 60, minute % 60);
         let reason_and_time = |failure: &Option<Failure>| {
             failure
                 .as_ref()
@@ -35,7 +36,9 @@ impl Api {
                 .unwrap_or_default()
         };
         let (failure, failing_since_unix_ms) = reason_and_time(&progress.failure);
+        // The first failure is about sending messages; this one is about fetching the answers to them.
         let (answers_failure, answers_failing_since_unix_ms) = reason_and_time(&progress.answers_failure);
+        // A channel is suspended while its owner has no role, and quiet during the quiet hours that its owner has set.
         let status =
             if !Roles::of(state, &Actor::User(row.owner.clone())).has_in_any_project(UserRole::Viewer) {
                 "suspended"
@@ -50,19 +53,22 @@ impl Api {
             name: row.name.clone(),
             owner: row.owner.to_string(),
             service: row.destination.service.as_str().into(),
+            // The form of the destination that may be displayed.
             destination: row.destination.shown.clone(),
             events: preferences.events.clone(),
             projects: preferences.projects.iter().map(ToString::to_string).collect(),
+            // Whether it also notifies of runners that other people have started.
             everybody: preferences.everybody,
             text: preferences.text.as_str().into(),
             min_priority: preferences.min_priority.as_str().into(),
             quiet_hours: preferences
                 .quiet
-                .map(|hours| format!("{}-{}", time(hours.from), time(hours.until)))
+                .map(|hours| format!("{}-{}", hh_mm(hours.from), hh_mm(hours.until)))
                 .unwrap_or_default(),
             wake_priority: preferences.wake_priority.as_str().into(),
             time_zone: preferences.time_zone.clone(),
             remind_after_ms: preferences.remind_after_ms,
+            // How long the buttons in a message work.
             buttons_ms: preferences.buttons_ms,
             delivered: progress.delivered,
             delivered_at_unix_ms: id::millis_or_zero(progress.delivered_at),
@@ -86,21 +92,23 @@ impl Api {
         let Settings { name, destination, preferences, notes } =
             Settings::of(&request, self.notifier.web_url.is_some())?;
         // The buttons in a channel's messages answer questions as its owner. A stolen device or token could otherwise add a channel, and
-        // keep that ability after it is revoked.
+        // keep that ability after it is revoked. `spki` identifies the caller's credential, and `bearer` is set for those two kinds.
         if self.raft.read(|state| state.key(&who.spki()).is_some_and(|key| key.bearer.is_some())) {
             let next = "use `stratavore notify add` on a machine where you are logged in";
             return Err(
                 Rejected::new(Code::NotAllowed, "a token or a device cannot add a channel", next).into()
             );
         }
-        let hash = canonical::hash(&(owner, id::request_id(&request.request_id)?));
-        let key = id::random::<32>().map_err(|error| ApiError::Internal(error.to_string()))?;
+        // The channel's id is derived from the request id, so a retry gets the same one.
+        let id_hash = canonical::hash(&(owner, id::request_id(&request.request_id)?));
+        // This key signs the buttons and links in the channel's messages.
+        let signing_key = id::random::<32>().map_err(|error| ApiError::Internal(error.to_string()))?;
         let command = Command::AddChannel(Box::new(AddChannel {
-            id: data_encoding::HEXLOWER.encode(&hash[..ticket::CHANNEL_BYTES]),
+            id: data_encoding::HEXLOWER.encode(&id_hash[..ticket::CHANNEL_BYTES]),
             name: name.clone(),
             destination,
             preferences,
-            secret_key: SecretBytes::new(key.into()),
+            secret_key: SecretBytes::new(signing_key.into()),
             replace: request.replace,
         }));
         let respond = |state: &State, _: &_| {
@@ -144,6 +152,7 @@ impl Api {
         self.mutate(&who, &request.request_id, Ok(command), |_, _| Some(v1::RemoveChannelResponse {})).await
     }
 
+    /// Sends a test message to one of the caller's channels. A failure to deliver it is part of the response, not an error.
     pub(crate) async fn test_channel(
         &self,
         who: Authorized<Operate>,

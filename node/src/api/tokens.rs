@@ -25,18 +25,18 @@ fn token_from_reply(state: &State, reply: &Reply) -> Option<TokenInfo> {
 /// Builds the response for a new token, with the addresses and the CA's fingerprint that the join command needs.
 fn create_response(state: &State, reply: &Reply) -> Option<CreateTokenResponse> {
     let cluster = state.cluster()?;
-    let pin = SpkiHash::of_certificate(&cluster.ca_cert_der.as_slice().into()).ok()?;
+    let fingerprint = SpkiHash::of_certificate(&cluster.ca_cert_der.as_slice().into()).ok()?;
     let nodes = state.nodes().filter(|node| !node.removed);
     Some(CreateTokenResponse {
         token: Some(token_from_reply(state, reply)?),
         cluster_id: cluster.id.to_string(),
-        ca_pin: pin.0.to_vec().into(),
+        ca_pin: fingerprint.0.to_vec().into(),
         join_addresses: nodes.map(|node| node.addresses.join.clone()).collect(),
     })
 }
 
-/// How long the creation of a token waits for a new CA. The cluster replaces its CA shortly after a node is removed, and that invalidates
-/// earlier tokens.
+/// How long the creation of a token waits for a new CA. The cluster replaces its CA shortly after a node is removed. A token contains the
+/// CA's fingerprint, so the change invalidates earlier tokens.
 const CA_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The time that the other nodes need to start presenting the new CA on their join ports.
@@ -44,15 +44,17 @@ const CA_PROPAGATION_MS: u64 = 1000;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Whether the CA is about to be replaced, or was replaced so recently that other nodes may still present the old one.
 fn ca_is_changing(state: &State, now: Millis) -> bool {
     state.cluster().is_some_and(|cluster| {
-        let since = cluster.former_cas.last().map_or(Millis(0), |former| former.until);
-        cluster.ca_lost_at != 0 || (since <= now && now.since(since) < CA_PROPAGATION_MS)
+        let changed_at = cluster.former_cas.last().map_or(Millis(0), |former| former.until);
+        let removed_node_knows_key = cluster.ca_lost_at != 0;
+        removed_node_knows_key || (changed_at <= now && now.since(changed_at) < CA_PROPAGATION_MS)
     })
 }
 
 /// The error for an old client that puts the first CA's fingerprint into every token. After a change of CA, such a token would be
-/// accepted only by the removed node, which would learn its secret.
+/// accepted only by the removed node, which would learn the token's secret.
 fn client_too_old() -> Rejected {
     let message = "this program would put the cluster's first CA into the token, and there is another one since a node was \
                    removed";
@@ -82,12 +84,15 @@ impl Api {
         let request_id = std::mem::take(&mut request.request_id);
         self.await_stable_ca().await;
         if request.roles.is_some() {
+            // Nodes of the first release know no roles, so the upgrade from it must be complete.
             self.check_finalized("a role").await?;
         } else if request.role() == Role::User
             && self.raft.read(|state| state.cluster().is_none_or(|cluster| cluster.began_with_roles))
         {
+            // In an older cluster, a token without roles gives the role admin, as it did in the first release.
             request.roles = Some(user::roles_to_proto(&Roles::everywhere(UserRole::Developer)));
         }
+        // `pins_answer` means that the client will put the fingerprint from the response into the token.
         if !request.pins_answer && self.raft.read(has_changed_ca) {
             return Err(client_too_old().into());
         }

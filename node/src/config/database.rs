@@ -17,7 +17,7 @@ pub struct Database {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Postgresql {
-    /// Name or address of the primary.
+    /// Name or address of the primary server; a read-only replica will not do.
     pub host: Option<String>,
     pub port: u16,
     pub database: String,
@@ -39,9 +39,9 @@ pub enum Tls {
     Prefer,
     /// Never: for a server on the same machine.
     Off,
-    /// Always; the issuer of its certificate is checked if `ca_file` is set.
+    /// Always. The issuer of the server's certificate is checked only if `ca_file` is set.
     Require,
-    /// Always, with a certificate that is checked.
+    /// Always. Both the issuer and the host name of the server's certificate are checked.
     Verify,
 }
 
@@ -68,11 +68,11 @@ impl Postgresql {
 
     pub(crate) fn validate(&self) -> Vec<Problem> {
         let Some(host) = &self.host else { return Vec::new() };
-        let empty = |key, text: &str| text.is_empty().then(|| Problem::new(key, "it is empty"));
+        let if_empty = |key, text: &str| text.is_empty().then(|| Problem::new(key, "it is empty"));
         let mut problems: Vec<Problem> = [
-            empty("database.postgresql.host", host),
-            empty("database.postgresql.database", &self.database),
-            empty("database.postgresql.user", &self.user),
+            if_empty("database.postgresql.host", host),
+            if_empty("database.postgresql.database", &self.database),
+            if_empty("database.postgresql.user", &self.user),
         ]
         .into_iter()
         .flatten()

@@ -28,16 +28,16 @@ pub struct Rabbitmq {
     pub vhost: String,
     pub user: String,
     pub password: Secret,
-    /// Durable topic exchange; declared if it is missing.
+    /// The name of the durable topic exchange that receives the events. It is declared if it is missing.
     pub exchange: String,
     /// Whether the connection is TLS.
     pub tls: bool,
     /// A file of CA certificates that are trusted in addition to the public ones.
     pub ca_file: Option<String>,
-    /// Without confirms a message could be lost, so this can only be true.
+    /// Whether the broker confirms each message. Without that a message could be lost, so only `true` is accepted.
     pub publisher_confirms: bool,
-    /// Whether each load report of a host publishes a message `runner.heartbeat.RUNNER` for each of its
-    /// runners. These messages are neither confirmed nor persistent, so they suit only dashboards.
+    /// Whether to publish a message `runner.heartbeat.RUNNER` for each runner whenever its host reports its
+    /// load. These messages are neither confirmed nor persistent, so they suit only dashboards.
     pub heartbeats: bool,
 }
 
@@ -66,7 +66,7 @@ impl Rabbitmq {
     }
 
     /// The ports to try, in order. With TLS and the default port, the standard TLS port is tried first. The
-    /// default port follows, because the first release used it.
+    /// default port follows, because this program's first release used that port for TLS too.
     pub(crate) fn ports(&self) -> Vec<u16> {
         if self.tls && self.port == AMQP_PORT { vec![AMQPS_PORT, AMQP_PORT] } else { vec![self.port] }
     }

@@ -23,11 +23,13 @@ pub fn create_project(request: v1::CreateProjectRequest) -> Result<Command, Reje
 }
 
 pub fn set_quota(request: &v1::SetQuotaRequest) -> Result<Command, Rejected> {
+    // A request that names no quota sets the number of runners.
     if request.quota.is_empty() {
         let project = id::parse("project", &request.project)?;
         return Ok(Command::SetQuota(SetQuota { project, max_runners: request.max_runners }));
     }
-    let amounts = Resource::ALL.map(|it| (it.name() == request.quota).then_some(request.amount));
+    // The amounts of runners, CPU and memory, in this order. Only the one that the request names is set.
+    let amounts = Resource::ALL.map(|kind| (kind.name() == request.quota).then_some(request.amount));
     match (id::parse_optional("project", &request.project)?, amounts) {
         (_, [None, None, None]) => {
             let next = "use max-runners, max-cpu or max-memory; tokens a day are set as a budget";
@@ -37,6 +39,7 @@ pub fn set_quota(request: &v1::SetQuotaRequest) -> Result<Command, Rejected> {
             Ok(Command::SetQuota(SetQuota { project, max_runners: runners.try_into().unwrap_or(u32::MAX) }))
         }
         (project, [runners, cpu_milli, memory_bytes]) => {
+            // `configured` is set only for a change that comes from the configuration file.
             let set = SetResourceQuotas { project, runners, cpu_milli, memory_bytes, configured: None };
             Ok(Command::SetResourceQuotas(set))
         }
@@ -67,7 +70,8 @@ pub(crate) fn launch_of(request: v1::LaunchRunnersRequest) -> Result<Launch, Rej
     })
 }
 
-/// Parses the name of a launch. Several runners get a number appended, so "all" is a problem only for a single one.
+/// Parses the name for the runners of a launch. The name "all" is reserved, but only a single runner would get it: if there are
+/// several, each has a number appended.
 fn runner_name(name: &str, count: usize) -> Result<Option<RunnerName>, Rejected> {
     if name == "all" && count == 1 {
         let message = "a runner cannot have the name \"all\": to kill, that word means every runner";
@@ -92,9 +96,11 @@ pub fn kill(request: v1::KillRunnersRequest) -> Result<Command, Rejected> {
     Ok(Command::Kill(Kill { selector, force: request.force }))
 }
 
+/// Converts a request to give a project to a runner that a restored cluster does not know.
 pub fn adopt(request: v1::AdoptRunnerRequest) -> Result<Command, Rejected> {
     let project = id::parse("project", &request.project)?;
-    let name = runner_name(&request.name, 1)?;
+    let count = 1;
+    let name = runner_name(&request.name, count)?;
     Ok(Command::AdoptRunner(AdoptRunner { runner: request.runner, project, name }))
 }
 
@@ -102,6 +108,7 @@ pub fn restart(request: v1::RestartRunnerRequest) -> Command {
     Command::Restart(Restart { runner: request.runner })
 }
 
+/// A cordoned host takes no new runners.
 pub fn cordon(request: v1::SetHostCordonRequest) -> Command {
     Command::CordonHost(CordonHost { host: request.host, cordoned: request.cordoned })
 }

@@ -1,4 +1,5 @@
-//! Converts usage reports, budgets and the rate limits of model providers between protobuf messages and the model.
+//! Converts usage reports, budgets and the rate limits of model providers between protobuf messages and the types of `stratavore_model`.
+//! Functions whose names end in `_of` convert from protobuf, and the others to it.
 
 use stratavore_model::spending::{
     self, Allowance, Budget, Cost, GrantRequest, Item, Limit, LimitWindow, Meter, Reading, SHARED_WAIT_MS,
@@ -33,17 +34,18 @@ pub(crate) fn budget(budget: &Budget) -> v1::Budget {
 
 /// Converts a provider's rate limit, leaving out the parts that have expired at `now`.
 pub(crate) fn limit(limit: &Limit, now: Millis) -> v1::RateLimit {
+    // Each window is one of the provider's usage limits. A reset time of 0 means that the time is not known.
     let windows = limit.windows.iter().filter(|window| window.resets_at.0 == 0 || window.resets_at > now);
-    let window = |it: &LimitWindow| v1::RateWindow {
-        name: it.name.clone(),
-        percent_left: it.percent_left,
-        resets_ms: it.resets_at.0,
+    let to_proto = |window: &LimitWindow| v1::RateWindow {
+        name: window.name.clone(),
+        percent_left: window.percent_left,
+        resets_ms: window.resets_at.0,
     };
     v1::RateLimit {
         account: limit.account.clone(),
         model: limit.model.clone(),
         until_ms: if limit.until > now { limit.until.0 } else { 0 },
-        windows: windows.map(window).collect(),
+        windows: windows.map(to_proto).collect(),
         seen_ms: limit.seen_at.0,
     }
 }
@@ -51,24 +53,28 @@ pub(crate) fn limit(limit: &Limit, now: Millis) -> v1::RateLimit {
 /// Builds the message that tells a host how much a session may still spend, and how long it must wait for its provider's rate limits.
 /// `meter` is the record of that session's spending. Times in the message are relative to `now`.
 pub(crate) fn terms(state: &State, now: Millis, meter: &Meter) -> v1::SpendingTerms {
-    let allowance = |it: Allowance| v1::Allowance {
-        usd: it.unit == Unit::MicroUsd,
-        amount: it.left,
-        until_ms: it.until.since(now),
-        recalled: it.recalled,
+    let to_proto = |allowance: Allowance| v1::Allowance {
+        usd: allowance.unit == Unit::MicroUsd,
+        amount: allowance.left,
+        until_ms: allowance.until.since(now),
+        // Whether the host should give this amount back, because another session needs it.
+        recalled: allowance.recalled,
     };
-    let wait = |it: &Limit| v1::RateLimit {
-        account: it.account.clone(),
-        model: it.model.clone(),
-        until_ms: it.until.min(it.seen_at.plus(SHARED_WAIT_MS)).since(now),
+    // A rate limit that one session has hit holds back the others of the same account, but for at most `SHARED_WAIT_MS`.
+    let wait = |limit: &Limit| v1::RateLimit {
+        account: limit.account.clone(),
+        model: limit.model.clone(),
+        until_ms: limit.until.min(limit.seen_at.plus(SHARED_WAIT_MS)).since(now),
         ..Default::default()
     };
     let waits = spending::limits(state, Some(&meter.account)).map(wait);
     v1::SpendingTerms {
+        // The cluster has a meter for this session.
         known: true,
         revision: meter.revision,
-        allowances: meter.allowances(state).into_iter().map(allowance).collect(),
+        allowances: meter.allowances(state).into_iter().map(to_proto).collect(),
         refusal: meter.refusal.clone(),
+        // Whether the refused model request must fail instead of waiting.
         stop: meter.stop,
         waits: waits.filter(|wait| (1..=SHARED_WAIT_MS).contains(&wait.until_ms)).collect(),
     }
@@ -84,7 +90,9 @@ pub(crate) fn report_of(report: v1::UsageReport) -> UsageReport {
         project: report.project,
         account: report.account,
         totals: report.totals.into_iter().map(total_of).collect(),
+        // Whether the agent program's model requests bypass the host's proxy, so that they cannot be held back.
         unproxied: report.unproxied,
+        // The host asks for a further part of the budget.
         ask: report.ask.map(|ask| GrantRequest {
             revision: ask.revision,
             running: cost(ask.running),
@@ -105,16 +113,16 @@ fn total_of(total: v1::UsageTotal) -> Total {
 }
 
 fn limit_of(v1::RateLimit { account, model, until_ms, windows, .. }: v1::RateLimit) -> Limit {
-    let window = |it: v1::RateWindow| LimitWindow {
-        name: it.name,
-        percent_left: it.percent_left,
-        resets_at: Millis(it.resets_ms),
+    let window_of = |window: v1::RateWindow| LimitWindow {
+        name: window.name,
+        percent_left: window.percent_left,
+        resets_at: Millis(window.resets_ms),
     };
     Limit {
         account,
         model,
         until: Millis(until_ms),
-        windows: windows.into_iter().map(window).collect(),
+        windows: windows.into_iter().map(window_of).collect(),
         seen_at: Millis(0),
     }
 }

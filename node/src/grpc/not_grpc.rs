@@ -1,5 +1,5 @@
-//! Separates gRPC requests from REST requests on the API port. A client with a certificate and HTTP/2 may send either kind, so the choice
-//! is made for each request and not for the connection.
+//! Separates gRPC requests from REST requests on the API port. A client that connects with a certificate over HTTP/2 may send either
+//! kind, so the choice is made for each request and not for the connection.
 
 use std::task::{Context, Poll};
 
@@ -34,6 +34,7 @@ where
         if web::is_grpc(request.headers()) {
             return Either::Left(self.grpc.call(request));
         }
+        // The identity in the client's certificate.
         let peer = super::caller(request.extensions()).ok().cloned();
         let response = self.web.clone().handle_on_grpc_connection(request.map(axum::body::Body::new), peer);
         Either::Right(response.map(|response| Ok(response.map(Body::new))).boxed())

@@ -14,6 +14,7 @@ use crate::config::database::{Postgresql, Tls};
 use crate::history::error::HistoryError;
 use crate::history::{endpoint, sql};
 
+/// The section of the configuration that error messages refer to.
 const SECTION: &str = "database.postgresql";
 
 /// The time limit for connecting, after which the server counts as unavailable.
@@ -23,18 +24,18 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Begins a transaction with server-side time limits, so that its locks are released if this node dies. A
-/// normal one takes milliseconds.
+/// normal transaction takes milliseconds.
 const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = '30s'; \
     SET LOCAL idle_in_transaction_session_timeout = '30s';";
 
 pub(crate) type Statement = sqlx::query::Query<'static, Postgres, PgArguments>;
 
-/// An unnamed statement.
+/// Builds an unnamed statement, which the server does not keep prepared for later use.
 pub(crate) fn statement(sql: impl SqlSafeStr) -> Statement {
     sqlx::query(sql).persistent(false)
 }
 
-/// A connection to a primary.
+/// A connection to a primary server, which is one that accepts writes.
 pub(crate) struct Database {
     connection: PgConnection,
     /// The SQL that begins each transaction.
@@ -44,6 +45,8 @@ pub(crate) struct Database {
 }
 
 impl Database {
+    /// Connects to the configured server, and refuses a read-only replica.
+    ///
     /// # Errors
     /// What is wrong with the settings or the server.
     pub(crate) async fn connect(settings: &Postgresql) -> Result<Self, HistoryError> {
@@ -77,6 +80,7 @@ impl Database {
         };
         let mut database = Self { connection, begin: BEGIN.to_owned(), without_tls };
         let server = database.row(statement(sql::SERVER)).await?;
+        // Column 0 says whether the server accepts writes. Column 1 is the quoted name of the schema that has the tables.
         if let Some(quoted) = server.try_get::<Option<String>, _>(1)? {
             database.begin.push_str(&format!("SET LOCAL search_path = {quoted};"));
         }
@@ -89,7 +93,7 @@ impl Database {
         self
     }
 
-    /// Begins a transaction, and runs the extra `SET LOCAL` statements in `settings`.
+    /// Begins a transaction, and runs the extra `SET LOCAL` statements in `settings`, which may be empty.
     pub(crate) async fn begin(&mut self, settings: &str) -> Result<Transaction<'_, Postgres>, sqlx::Error> {
         self.connection.begin_with(AssertSqlSafe(format!("{}{settings}", self.begin))).await
     }
@@ -240,6 +244,7 @@ pub(crate) fn explain(error: &sqlx::Error, settings: &Postgresql) -> HistoryErro
     }
 }
 
+/// Explains an error that the server has sent, by its SQLSTATE code.
 fn explain_refusal(error: &PgDatabaseError, settings: &Postgresql) -> HistoryError {
     let (user, database) = (&settings.user, &settings.database);
     let (what, next) = match error.code() {
@@ -256,6 +261,7 @@ fn explain_refusal(error: &PgDatabaseError, settings: &Postgresql) -> HistoryErr
             format!("there is no database {database} at {}", host_port(settings)),
             "create it (createdb), or correct database.postgresql.database",
         ),
+        // Insufficient privilege.
         "42501" => return permission_error(settings, error.message()),
         // PgBouncer has this one code for all its refusals.
         "08P01" => (
@@ -266,6 +272,7 @@ fn explain_refusal(error: &PgDatabaseError, settings: &Postgresql) -> HistoryErr
             ),
             "check user, password and database there; PgBouncer needs pool_mode transaction or session",
         ),
+        // A lock or a statement has timed out.
         "55P03" | "57014" => (
             format!("Postgres at {} takes too long: {}", host_port(settings), error.message()),
             "look in pg_stat_activity for a session that holds a lock; the cluster runs on and catches up later",
@@ -274,6 +281,7 @@ fn explain_refusal(error: &PgDatabaseError, settings: &Postgresql) -> HistoryErr
             format!("Postgres at {} takes no writes: {}", host_port(settings), error.message()),
             "set database.postgresql.host and .port to the primary",
         ),
+        // The server is starting, is shutting down, or has too many connections.
         "57P03" | "57P01" | "53300" => (
             format!("Postgres at {} is not ready: {}", host_port(settings), error.message()),
             "wait; the cluster runs on and catches up later",

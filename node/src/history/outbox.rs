@@ -1,9 +1,10 @@
-//! The *outbox*: the messages that RabbitMQ has not confirmed yet, as the *relay* reads them for publishing
-//! (rule P28 in docs/protocol.md). With Postgres it is a table that is written together with the events.
-//! Without Postgres it is the cluster's event log after a *cursor* in the replicated state.
+//! The *outbox*: the messages that RabbitMQ has not confirmed yet, one for each event. The *relay* is the task that
+//! reads and publishes them (rule P28 in docs/protocol.md). With Postgres, the outbox is a table that is written together
+//! with the events. Without Postgres, it is the part of the cluster's event log after a *cursor* in the replicated state.
 //!
-//! Messages with the same *key* are delivered in order. The cursor has an event id, and lists (`held`) the
-//! keys that lag behind that id because the broker refused them.
+//! Messages with the same *key* are delivered in order, so the relay has a queue for each key ([`KeyQueues`]). The cursor
+//! has the id `upto`, up to which messages are delivered. The exceptions are the keys in its list `held`, whose messages
+//! the broker refused. Each of those is undelivered from its id `first` on.
 
 use stratavore_model::{EventId, RecordedEvent, RelayCursor, RunnerId};
 use stratavore_raft::{EVENTS_READ_MAX, EventError, Handle};
@@ -23,6 +24,7 @@ pub(crate) struct Page {
     pub(crate) messages: Vec<Message>,
     /// The last id that was read, or `None` if there was nothing.
     pub(crate) upto: Option<EventId>,
+    /// Whether the page was full, so that more messages may follow.
     pub(crate) more: bool,
 }
 
@@ -63,7 +65,7 @@ impl Outbox {
                 Ok(Page { messages, upto, more })
             }
             Self::Log { raft, cursor } => {
-                let events = read(raft, Some(after.unwrap_or_else(|| resume_position(cursor))))?;
+                let events = read_log(raft, Some(after.unwrap_or_else(|| resume_position(cursor))))?;
                 let (upto, more) = (events.last().map(|last| last.id), events.len() == PAGE);
                 let messages =
                     events.iter().map(Message::of).filter(|message| is_undelivered(cursor, message));
@@ -125,7 +127,7 @@ impl Outbox {
     }
 
     /// Whether the table has an undelivered row that the relay has already passed, which happens if an
-    /// operator resets a row to undelivered.
+    /// operator resets a row to undelivered. The relay has read all rows up to `read_upto`.
     pub(crate) async fn has_skipped_rows(
         &mut self,
         read_upto: Option<EventId>,
@@ -150,6 +152,7 @@ impl Outbox {
     }
 }
 
+/// Awaits a database call, and turns the driver's error into advice for the operator.
 async fn explain_errors<T>(
     settings: &Postgresql,
     call: impl Future<Output = Result<T, sqlx::Error>>,
@@ -160,25 +163,26 @@ async fn explain_errors<T>(
 impl History {
     /// The broker's progress according to the replicated state, used when there is no outbox table.
     pub(crate) fn relay_cursor(&self, raft: &Handle) -> RelayCursor {
-        let noted = raft.read(|state| state.history().map(|row| row.relay.clone().unwrap_or_default()));
-        noted.unwrap_or_else(|| RelayCursor { upto: self.messaging_start(raft), held: Vec::new() })
+        let stored = raft.read(|state| state.history().map(|row| row.relay.clone().unwrap_or_default()));
+        stored.unwrap_or_else(|| RelayCursor { upto: self.messaging_start(raft), held: Vec::new() })
     }
 
     /// The event after which publishing starts when a broker is first configured: the last one from before
-    /// this node started. If the cluster had no project then, it counts as new, and all its events are
+    /// this node started. A cluster that had no project at that time counts as new, and all its events are
     /// published.
     pub(crate) fn messaging_start(&self, raft: &Handle) -> EventId {
-        let started = self.settings.started;
-        let near = raft.read(|state| {
-            state.projects().find(|project| project.created_at < started)?;
-            let segment = state.segments().find(|segment| segment.newest >= started);
+        let node_start = self.settings.started;
+        // A segment is a run of consecutive events. Search backwards from the end of the one in which this node started.
+        let search_from = raft.read(|state| {
+            state.projects().find(|project| project.created_at < node_start)?;
+            let segment = state.segments().find(|segment| segment.newest >= node_start);
             segment.or_else(|| state.segments().next_back()).map(|segment| segment.last)
         });
-        let Some(mut upto) = near else { return EventId::default() };
+        let Some(mut upto) = search_from else { return EventId::default() };
         while let Ok(events) = raft.events_upto(upto, PAGE)
             && let Some(oldest) = events.last()
         {
-            if let Some(event) = events.iter().find(|event| event.at < started) {
+            if let Some(event) = events.iter().find(|event| event.at < node_start) {
                 return event.id;
             }
             upto = oldest.id.previous();
@@ -198,18 +202,19 @@ fn is_undelivered(cursor: &RelayCursor, message: &Message) -> bool {
     message.id > cursor.upto || cursor.held.iter().any(is_held)
 }
 
-/// Reads a page of events after `after`. If those were trimmed, an operator has discarded them, so it starts
-/// at the oldest kept event.
-fn read(raft: &Handle, after: Option<EventId>) -> Result<Vec<RecordedEvent>, HistoryError> {
+/// Reads a page of events after `after`. If the log no longer has them, an operator has discarded them, and the
+/// page starts at the oldest kept event.
+fn read_log(raft: &Handle, after: Option<EventId>) -> Result<Vec<RecordedEvent>, HistoryError> {
     let events = match raft.events_after(after, PAGE) {
         Err(EventError::Trimmed { .. }) => raft.events_after(None, PAGE),
-        read => read,
+        result => result,
     };
     events.map_err(|error| {
         HistoryError::new(format!("the event log cannot be read: {error}"), "see this node's log")
     })
 }
 
+/// [`Outbox::of_key`] for the event log.
 async fn of_key_in_log(
     raft: &Handle,
     key: &str,
@@ -223,7 +228,7 @@ async fn of_key_in_log(
     }
     let (mut found, mut at) = (Vec::new(), last_delivered);
     while found.len() < REFILL_ROWS && at < upto {
-        let events = read(raft, Some(at))?;
+        let events = read_log(raft, Some(at))?;
         let Some(last) = events.last() else { break };
         at = last.id;
         found.extend(events.iter().map(Message::of).filter(is_missing));
@@ -239,9 +244,9 @@ async fn of_key_in_log(
 fn of_runner(raft: &Handle, key: &str, last_delivered: EventId) -> Option<Vec<Message>> {
     let runner: RunnerId = key.strip_prefix("runner/")?.parse().ok()?;
     let newest_first = raft.runner_events(runner, EVENTS_READ_MAX).ok()?;
-    let reaches = newest_first.len() < EVENTS_READ_MAX
+    let is_complete = newest_first.len() < EVENTS_READ_MAX
         || newest_first.last().is_some_and(|oldest| oldest.id <= last_delivered);
-    reaches.then(|| newest_first.iter().rev().map(Message::of).collect())
+    is_complete.then(|| newest_first.iter().rev().map(Message::of).collect())
 }
 
 #[cfg(test)]
@@ -259,12 +264,12 @@ mod tests {
         let held = vec![Held { key: "cluster".into(), first: id(3) }];
         let cursor = RelayCursor { upto: id(9), held };
         assert_eq!(resume_position(&cursor), id(3).previous());
-        let wanted = |index, project: Option<&str>| {
+        let is_due = |index, project: Option<&str>| {
             let project = project.map(|name| name.parse().unwrap());
             let event = RecordedEvent { project, ..event(index, EventKind::QuotaSet) };
             is_undelivered(&cursor, &Message::of(&event))
         };
-        assert!(!wanted(2, None) && wanted(3, None) && wanted(9, None) && wanted(10, None));
-        assert!(!wanted(9, Some("web")) && wanted(10, Some("web")));
+        assert!(!is_due(2, None) && is_due(3, None) && is_due(9, None) && is_due(10, None));
+        assert!(!is_due(9, Some("web")) && is_due(10, Some("web")));
     }
 }

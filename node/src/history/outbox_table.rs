@@ -1,6 +1,9 @@
 //! Reads and writes the `outbox` table in Postgres, where each event's message waits until RabbitMQ has
 //! confirmed it. The *relay* is the task that publishes these messages. All functions return the driver's
 //! errors unchanged.
+//!
+//! An event id takes three columns (incarnation, log index, ordinal), to which `store::id` converts it. Messages with the
+//! same *key* (`order_key`) are delivered in order.
 
 use sqlx::Row;
 use sqlx::postgres::PgRow;
@@ -11,15 +14,15 @@ use crate::history::key_queues::{Depth, Failed, Message, REFILL_ROWS};
 use crate::history::store::{self, event_id, insert_sql, to_bigint, unsigned};
 use crate::history::{sql, verify};
 
-/// A message that will not be sent again, with the reason if some queue did not get it.
+/// The id of a message that will not be sent again. If some RabbitMQ queue did not get it, the text says why.
 pub(crate) type FinishedMessage = (EventId, Option<&'static str>);
 
-/// Builds the statement that inserts `messages`. Set `overlaps` if some of them may exist already.
-pub(crate) fn insert(messages: &[Message], overlaps: bool) -> Statement {
+/// Builds the statement that inserts `messages`. Set `may_exist` if some of them may exist already.
+pub(crate) fn insert(messages: &[Message], may_exist: bool) -> Statement {
     let column = |of: fn(&Message) -> &str| messages.iter().map(of).collect::<Vec<_>>();
     let times: Vec<_> = messages.iter().map(|message| store::to_millis(message.occurred_at_ms)).collect();
     with_ids(
-        statement(insert_sql(sql::INSERT_OUTBOX, overlaps)).bind(times),
+        statement(insert_sql(sql::INSERT_OUTBOX, may_exist)).bind(times),
         messages.iter().map(|message| message.id),
     )
     .bind(column(|message| &message.order_key))
@@ -29,6 +32,7 @@ pub(crate) fn insert(messages: &[Message], overlaps: bool) -> Statement {
     .bind(column(|message| &message.payload))
 }
 
+/// Binds the ids as three arrays, one for each column.
 fn with_ids(statement: Statement, ids: impl Iterator<Item = EventId>) -> Statement {
     let (incarnations, indexes, ordinals): (Vec<_>, Vec<_>, Vec<_>) = ids.map(store::id).collect();
     statement.bind(incarnations).bind(indexes).bind(ordinals)
@@ -42,7 +46,8 @@ pub(crate) async fn newest(database: &mut Database) -> Result<Option<EventId>, s
 /// Records that publishing starts after `event`, by inserting its message as already delivered.
 pub(crate) async fn begin_after(database: &mut Database, event: &RecordedEvent) -> Result<(), sqlx::Error> {
     let mut tx = database.begin("").await?;
-    if insert(&[Message::of(event)], true).execute(&mut *tx).await?.rows_affected() > 0 {
+    let may_exist = true;
+    if insert(&[Message::of(event)], may_exist).execute(&mut *tx).await?.rows_affected() > 0 {
         mark_delivered(&[(event.id, Some("skipped"))]).execute(&mut *tx).await?;
     }
     tx.commit().await
@@ -56,6 +61,7 @@ pub(crate) async fn backfill(
 ) -> Result<(), sqlx::Error> {
     let mut after = store::id(after);
     while after < store::id(upto) {
+        // This reads the table of events, not the outbox.
         let rows = verify::page(database, after, upto).await?;
         let Some(last) = rows.last() else { break };
         after = (last.try_get(0)?, last.try_get(1)?, last.try_get(2)?);
@@ -63,7 +69,8 @@ pub(crate) async fn backfill(
         for row in &rows {
             messages.extend(verify::event_of(row, event_id(row)?)?.as_ref().map(Message::of));
         }
-        database.rows(insert(&messages, true)).await?;
+        let may_exist = true;
+        database.rows(insert(&messages, may_exist)).await?;
     }
     Ok(())
 }
@@ -74,9 +81,10 @@ pub(crate) async fn page(
     after: Option<EventId>,
     limit: usize,
 ) -> Result<Vec<Message>, sqlx::Error> {
+    // Every real id is greater than (-1, -1, -1).
     let after = after.map_or((-1, -1, -1), store::id);
     let page = statement(sql::OUTBOX_PAGE).bind(after.0).bind(after.1).bind(after.2).bind(limit as i64);
-    database.rows(page).await?.iter().map(message).collect()
+    database.rows(page).await?.iter().map(message_of_row).collect()
 }
 
 /// The oldest undelivered messages of one key up to `upto`, at most [`REFILL_ROWS`].
@@ -91,10 +99,10 @@ pub(crate) async fn of_key(
         .bind(to_bigint(upto.index))
         .bind(i64::from(upto.ordinal))
         .bind(REFILL_ROWS as i64);
-    database.rows(page).await?.iter().map(message).collect()
+    database.rows(page).await?.iter().map(message_of_row).collect()
 }
 
-fn message(row: &PgRow) -> Result<Message, sqlx::Error> {
+fn message_of_row(row: &PgRow) -> Result<Message, sqlx::Error> {
     Ok(Message {
         id: event_id(row)?,
         order_key: row.try_get(3)?,
@@ -108,9 +116,9 @@ fn message(row: &PgRow) -> Result<Message, sqlx::Error> {
 }
 
 /// Builds the statement that marks messages as delivered.
-pub(crate) fn mark_delivered(done: &[FinishedMessage]) -> Statement {
-    with_ids(statement(sql::MARK_DELIVERED), done.iter().map(|(id, _)| *id))
-        .bind(done.iter().map(|(_, why)| *why).collect::<Vec<_>>())
+pub(crate) fn mark_delivered(finished: &[FinishedMessage]) -> Statement {
+    with_ids(statement(sql::MARK_DELIVERED), finished.iter().map(|(id, _)| *id))
+        .bind(finished.iter().map(|(_, why)| *why).collect::<Vec<_>>())
 }
 
 /// Builds the statement that records the attempts of refused messages, which will be retried.
@@ -119,7 +127,7 @@ pub(crate) fn mark_failed(failed: &[Failed]) -> Statement {
         .bind(failed.iter().map(|row| i64::from(row.attempts)).collect::<Vec<_>>())
 }
 
-/// Undelivered messages, and the age of the oldest.
+/// The number of undelivered messages, and the age of the oldest.
 pub(crate) async fn depth(database: &mut Database) -> Result<Depth, sqlx::Error> {
     let row = database.row(statement(sql::OUTBOX_DEPTH)).await?;
     let age: Option<i64> = row.try_get(1)?;

@@ -17,6 +17,7 @@ pub(crate) struct Reader {
     pub(crate) raft: Handle,
     /// Events after this one also get a message for RabbitMQ. `None` if no broker is configured.
     pub(crate) messages_after: Option<EventId>,
+    /// Signs the rows of events, so that changes to them in Postgres can be detected.
     pub(crate) row_hmac: RowHmac,
 }
 
@@ -25,12 +26,13 @@ impl Reader {
     /// Returns `None` if there are no new events.
     ///
     /// # Errors
-    /// The log begins later, or cannot be read.
+    /// The log no longer has the events directly after `after`, or cannot be read.
     pub(crate) async fn next(&self, after: EventId) -> Result<Option<Batch>, HistoryError> {
         let reader = self.clone();
         let reading = tokio::task::spawn_blocking(move || {
             let events = reader.page(Some(after))?;
-            Ok((!events.is_empty()).then(|| reader.rows(events, false).0))
+            let with_seed = false;
+            Ok((!events.is_empty()).then(|| reader.rows(events, with_seed).0))
         });
         reading.await.unwrap_or_else(|error| Err(unreadable(&error)))
     }
@@ -38,7 +40,7 @@ impl Reader {
     /// Reads the events after `after`, or from the oldest kept one if that is `None`.
     ///
     /// # Errors
-    /// The log begins later, or cannot be read.
+    /// The log no longer has the events directly after `after`, or cannot be read.
     pub(crate) fn page(&self, after: Option<EventId>) -> Result<Vec<RecordedEvent>, HistoryError> {
         match self.raft.events_after(after, BATCH) {
             Ok(events) => Ok(events),
@@ -50,8 +52,8 @@ impl Reader {
         }
     }
 
-    /// Builds the batch for `events`. With `with_seed`, it also returns the rows of the whole state, for
-    /// filling empty tables.
+    /// Builds the batch for `events`. If `with_seed` is set, it also returns a *seed*: a second batch with the
+    /// rows of the whole state, for filling empty tables.
     pub(crate) fn rows(&self, events: Vec<RecordedEvent>, with_seed: bool) -> (Batch, Option<Batch>) {
         let (batch, seed) = self.raft.read_with_index(|state, index| {
             (Batch::of(state, index, &events), with_seed.then(|| Batch::seed(state, index)))
@@ -60,6 +62,7 @@ impl Reader {
     }
 }
 
+/// The error for an event log that cannot be read.
 pub(crate) fn unreadable(error: &dyn std::error::Error) -> HistoryError {
     HistoryError::new(format!("the event log cannot be read: {error}"), "see this node's log")
 }

@@ -1,5 +1,5 @@
-//! Implements the join port's only call, in which a new node, host or user trades a join token for a
-//! certificate. The state machine checks the token and registers the caller's key; this module checks the
+//! Implements the only call of a node's unauthenticated *join port*. In it, a new node, host or user trades a join token
+//! for a certificate. The state machine checks the token and registers the caller's key; this module checks the
 //! request's form and issues the certificate. A repeated request with the same key gets an equivalent answer,
 //! so a caller can retry after a lost response.
 
@@ -28,13 +28,14 @@ pub(crate) const REQUEST_BYTES_MAX: usize = 64 * 1024;
 /// A join needs only one Raft commit and one signature.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The whole life of a connection to the join port: a handshake, one call, its answer.
+/// How long a connection to the join port may last. It needs time only for a handshake, one call and the answer.
 pub(crate) const CONNECTION_LIFETIME: Duration = Duration::from_secs(15);
 
 /// `JoinService` of one node.
 pub(crate) struct Join {
     pub(crate) node: NodeId,
     pub(crate) raft: Handle,
+    /// Signs certificates with the key of the cluster's CA.
     pub(crate) issuer: Issuer,
     /// A quarantined node, whose state differs from the majority's, refuses joins (rule P24 in
     /// docs/protocol.md).
@@ -61,10 +62,11 @@ impl JoinService for Join {
 }
 
 impl Join {
+    /// Uses up the token and issues the certificate. `from` is the caller's address.
     async fn redeem(&self, request: JoinRequest, from: Option<IpAddr>) -> Result<JoinResponse, ApiError> {
         self.quarantine.check().map_err(ReadError::Unavailable)?;
         self.check_cluster(&request.cluster_id)?;
-        self.check_program(&request)?;
+        self.check_client_version(&request)?;
         let key = PublicKey::from_csr(&request.csr_der).map_err(|error| {
             Rejected::bad_argument("csr_der", error.to_string(), "join with stratavore-agent or stratavore")
         })?;
@@ -75,6 +77,7 @@ impl Join {
         let entry =
             Entry { actor: Actor::Node(self.node), request_id: None, at: id::now(), term: None, command };
         let reply = self.raft.propose(entry).await?.reply.into_result()?;
+        // The response is built from this node's state, which must therefore include the entry.
         self.raft.linearize().await?;
         match reply {
             Reply::Redeemed { identity, name } => self.respond(&identity, name, &key),
@@ -90,11 +93,11 @@ impl Join {
         self.raft.read(|state| reachable::check(state, addresses, from))
     }
 
-    /// Checks that the token is for this cluster. `named` is the cluster id in the token, or a prefix of it.
-    fn check_cluster(&self, named: &str) -> Result<(), Rejected> {
+    /// Checks that the token is for this cluster. `in_token` is a cluster id or a prefix of one.
+    fn check_cluster(&self, in_token: &str) -> Result<(), Rejected> {
         let own =
             self.raft.read(|state| state.cluster().map(|cluster| cluster.id.to_string())).unwrap_or_default();
-        if named.is_empty() || own.starts_with(named) {
+        if in_token.is_empty() || own.starts_with(in_token) {
             return Ok(());
         }
         Err(Rejected::new(
@@ -105,9 +108,10 @@ impl Join {
         .field("cluster_id"))
     }
 
-    /// Refuses programs of the first release once the CA has been replaced. They cannot ask for a particular
-    /// CA, so they would be shown the first one and trust no node. This runs before the token is used up.
-    fn check_program(&self, request: &JoinRequest) -> Result<(), Rejected> {
+    /// Refuses programs of the first release once the CA has been replaced. Newer ones say in each TLS handshake
+    /// which CA they trust (`names_ca`). The old ones cannot, so they would be shown the first CA and trust no node.
+    /// This runs before the token is used up.
+    fn check_client_version(&self, request: &JoinRequest) -> Result<(), Rejected> {
         if request.names_ca || !self.raft.read(has_changed_ca) {
             return Ok(());
         }
@@ -118,8 +122,8 @@ impl Join {
     }
 
     fn respond(&self, identity: &Actor, name: String, key: &PublicKey) -> Result<JoinResponse, ApiError> {
-        let issued = self.issuer.issue(identity, key, &self.names(identity))?;
-        let (cluster_id, incarnation, nodes, trusted) = self.raft.read(|state| {
+        let issued = self.issuer.issue(identity, key, &self.host_names(identity))?;
+        let (cluster_id, incarnation, nodes, node_keys) = self.raft.read(|state| {
             let cluster = state.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default();
             (cluster, state.incarnation(), welcome::nodes(state), welcome::trusted(state))
         });
@@ -137,14 +141,14 @@ impl Join {
             ca_der: issued.ca_der.into(),
             nodes,
             incarnation,
-            trusted,
+            trusted: node_keys,
         })
     }
 }
 
 impl Join {
-    /// The host names to put into the certificate. Only nodes are servers and have any.
-    fn names(&self, identity: &Actor) -> Vec<String> {
+    /// The host names to put into the certificate. Only nodes have any, because only they are servers.
+    fn host_names(&self, identity: &Actor) -> Vec<String> {
         let Actor::Node(id) = identity else { return Vec::new() };
         let grpc = self.raft.read(|state| state.node(*id).map(|node| node.addresses.grpc.clone()));
         let host = grpc.as_deref().and_then(|grpc| grpc.rsplit_once(':')).map(|(host, _)| host);

@@ -1,4 +1,4 @@
-//! The leader's loop that assigns queued runners to hosts. Whenever an entry is applied and runners are
+//! The leader's loop that assigns queued runners to hosts. Whenever a Raft entry is applied and runners are
 //! queued, it asks the scheduler for a plan and proposes it. It is driven by state changes, with a slow timer
 //! only as a fallback. Runners that are queued while a proposal is in flight are planned together in the next
 //! round.
@@ -39,7 +39,8 @@ enum NextRound {
         delay: Duration,
         /// The changes applied since just before the plan was made.
         changes: broadcast::Receiver<Arc<AppliedBatch>>,
-        /// The longest wait: the fallback interval, or less if a runner's back-off ends sooner.
+        /// The longest wait: the fallback interval, or less if a runner's back-off ends sooner. A back-off is the pause before
+        /// an automatic restart.
         timeout: Duration,
     },
 }
@@ -49,12 +50,14 @@ impl NextRound {
     const ON_NEXT_CHANGE: Self = Self::OnChange { delay: Duration::ZERO };
 }
 
-/// A plan and how long it took to compute. `due` is the time until a queued runner's back-off ends, and `at`
-/// is the cluster time for which the plan was made.
+/// A plan with its timing.
 struct Planned {
     plan: Plan,
+    /// How long the plan took to compute.
     took: Duration,
+    /// The time until a wait ends that holds back a queued runner, such as its back-off.
     due: Option<Duration>,
+    /// The time on the cluster's replicated clock for which the plan was made.
     at: Millis,
 }
 
@@ -67,8 +70,10 @@ pub(crate) struct PlacementCounters {
 #[derive(Debug, Default)]
 struct Counters {
     placed: AtomicU64,
+    /// Placements that the state machine refused when it applied them.
     refused: AtomicU64,
     rounds: AtomicU64,
+    /// The time spent planning, over all rounds.
     nanoseconds: AtomicU64,
 }
 
@@ -92,7 +97,7 @@ impl PlacementCounters {
         }
     }
 
-    fn round(&self, took: Duration) {
+    fn count_round(&self, took: Duration) {
         self.inner.rounds.fetch_add(1, Ordering::Relaxed);
         let nanoseconds = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
         self.inner.nanoseconds.fetch_add(nanoseconds, Ordering::Relaxed);
@@ -119,14 +124,14 @@ impl PlacementCounters {
 pub(crate) struct Placement {
     term: Term,
     counters: PlacementCounters,
+    /// Estimates the cluster's time between Raft entries.
     clock: StateClock,
-    /// The beginning of the term, which the clock counts from.
-    origin: Instant,
+    term_start: Instant,
 }
 
 impl Placement {
     pub(crate) fn new(term: Term, counters: PlacementCounters) -> Self {
-        Self { term, counters, clock: StateClock::default(), origin: Instant::now() }
+        Self { term, counters, clock: StateClock::default(), term_start: Instant::now() }
     }
 
     /// Runs until the term ends.
@@ -168,6 +173,7 @@ impl Placement {
                 timeout: due.unwrap_or(FALLBACK_INTERVAL).min(FALLBACK_INTERVAL),
             };
         }
+        // A large plan takes several Raft entries.
         let mut entries = plan.entries().peekable();
         while let Some(entry) = entries.next() {
             match self.propose(entry, at, plan.more || entries.peek().is_some()).await {
@@ -178,6 +184,7 @@ impl Placement {
         NextRound::AtOnce
     }
 
+    /// Proposes the placements of one Raft entry. `more` says whether further runners may be placeable after them.
     async fn propose(&self, entry: &[(RunnerId, HostId)], at: Millis, more: bool) -> NextRound {
         let placements = entry.iter().map(|&(runner, host)| Placed { runner, host }).collect();
         match self
@@ -216,12 +223,12 @@ impl Placement {
 
     /// Makes a plan, or returns `None` if no runner is queued.
     fn plan(&mut self) -> Option<Planned> {
-        let (started, wall, moment) = (Instant::now(), self.term.now(), self.origin.elapsed());
+        let (started, wall_time, term_age) = (Instant::now(), self.term.now(), self.term_start.elapsed());
         let clock = &mut self.clock;
         let QueuePlan { plan, due, at } =
-            self.term.raft.read(|state| plan_queue(clock, state, wall, moment))?;
+            self.term.raft.read(|state| plan_queue(clock, state, wall_time, term_age))?;
         let took = started.elapsed();
-        self.counters.round(took);
+        self.counters.count_round(took);
         Some(Planned { plan, took, due, at })
     }
 }
@@ -235,9 +242,9 @@ async fn pause(delay: Duration) {
 }
 
 /// Whether `batch` could make a queued runner placeable: it queued a runner, set a quota or a shared
-/// resource, changed a host, or took a runner off its host. Such a runner may already have been deleted from
-/// the state.
+/// resource, changed a host, or took a runner off its host.
 fn may_help(state: &State, batch: &AppliedBatch) -> bool {
+    // This is true of a newly queued runner too, and of one that has already been deleted from the state.
     let is_off_host = |id: &RunnerId| state.runner(*id).is_none_or(|runner| runner.occupies().is_none());
     let limit_is_set = batch
         .events

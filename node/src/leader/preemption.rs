@@ -1,5 +1,5 @@
 //! The leader's loop for preemption. When a queued runner fits on no host, the loop *parks* sessions of lower
-//! priority, which stops their runners until there is capacity again. The placement loop then gives the freed
+//! priority: their runners are stopped until there is capacity again. A separate loop (`placement.rs`) then gives the freed
 //! capacity to the queued runner.
 
 use std::time::{Duration, Instant};
@@ -20,14 +20,16 @@ const DELAY_FACTOR: u32 = 20;
 pub(super) async fn run(term: Term, stop: CancellationToken) {
     let mut delay = CHECK_INTERVAL;
     while stop.run_until_cancelled(tokio::time::sleep(delay)).await.is_some() {
-        let (began, now) = (Instant::now(), term.now());
-        let due = term.raft.read(|state| match state.queue().len() {
+        let (began, leader_time) = (Instant::now(), term.now());
+        let preemptions = term.raft.read(|state| match state.queue().len() {
             0 => Vec::new(),
-            _ => preempt::preemptions(&View::of(state), now.max(state.now())),
+            // `state.now()` is the replicated clock, which may be ahead of the leader's.
+            _ => preempt::preemptions(&View::of(state), leader_time.max(state.now())),
         });
         delay = CHECK_INTERVAL.max(began.elapsed() * DELAY_FACTOR);
-        if !due.is_empty()
-            && let Err(error) = term.propose_all(due.into_iter().map(Command::Preempt).collect()).await
+        if !preemptions.is_empty()
+            && let Err(error) =
+                term.propose_all(preemptions.into_iter().map(Command::Preempt).collect()).await
         {
             tracing::info!(%error, "preemption was not committed");
         }

@@ -2,8 +2,7 @@
 //! the Raft log, and then either refuses the agent or serves the connection as that host's *link* until it
 //! ends.
 //!
-//! Committing the hello gives the host its *host epoch*, which identifies the period for which the cluster
-//! has admitted it.
+//! Committing the hello gives the host its *host epoch*, which identifies one admission of that host to the cluster.
 
 use stratavore_model::{Actor, Epoch, HostId, NodeId, ObservedKey};
 use stratavore_proto::frame::{self, FrameReader};
@@ -33,15 +32,24 @@ const TEXT_BYTES_MAX: usize = 128;
 pub(crate) struct Handshaker {
     pub(crate) node: NodeId,
     pub(crate) raft: Handle,
+    /// The links of this node, by host.
     pub(crate) hub: Hub,
+    /// Every open connection of this node, so that those of a removed identity can be closed.
     pub(crate) connections: Connections,
+    /// Tells the task that sends orders to the hosts about their links.
     pub(crate) dispatch: DispatchHandle,
+    /// Takes the agents' reports about their runners.
     pub(crate) ingest: IngestHandle,
+    /// Passes the agents' lease renewals on to the leader.
     pub(crate) renewals: RenewalHandle,
+    /// Issues certificates.
     pub(crate) issuer: Issuer,
+    /// Counters and histograms for the metrics.
     pub(crate) counted: EventMetrics,
+    /// This node's store of session data.
     pub(crate) sessions: crate::sessions::Sessions,
     pub(crate) tasks: Tasks,
+    /// Whether this node's state differs from the majority's, in which case it serves nobody.
     pub(crate) quarantine: Quarantine,
 }
 
@@ -53,7 +61,7 @@ impl Handshaker {
             quic.close(close::REFUSED.into(), b"no identity");
             return;
         };
-        let Some(place) = self.connections.register(Some(&peer)) else {
+        let Some(registration) = self.connections.register(Some(&peer)) else {
             quic.close(close::REMOVED.into(), b"not admitted");
             return;
         };
@@ -79,8 +87,7 @@ impl Handshaker {
                     TaskKind::Sessions,
                     self.sessions.clone().serve(greeted.host, quic.clone()),
                 );
-                let link =
-                    AgentLink { quic, send, reader, greeted, registration: place, hub: self.hub.clone() };
+                let link = AgentLink { quic, send, reader, greeted, registration, hub: self.hub.clone() };
                 link.run(&self.dispatch, upstream, self.tasks.token()).await;
             }
             Err(refusal) => {
@@ -101,7 +108,9 @@ impl Handshaker {
         };
         let hello = read_hello(reader).await?;
         self.check(host, &hello)?;
+        // The runner starts that the agent has already carried out, and that need not be ordered again.
         let known = known_starts(&hello);
+        // The agent numbers its connections.
         let connection = hello.connection;
         tracing::debug!(%host, connection, address = %quic.remote_address(), "hello");
         let (host_epoch, acknowledged) = self.commit_hello(host, hello).await?;
@@ -143,6 +152,7 @@ impl Handshaker {
         host: HostId,
         hello: v1::Hello,
     ) -> Result<(Epoch, Vec<ObservedKey>), Refusal> {
+        // The newest position in the Raft log from which the agent has received orders.
         let seen = hello.seen.map(id::epoch_of);
         let entry = hello_entry(host, self.node, hello, id::now());
         let applied = self.raft.propose(entry).await.map_err(|error| not_committed(&error))?;
@@ -153,6 +163,7 @@ impl Handshaker {
                 let name = state.host(host).map_or_else(|| host.to_string(), |host| host.name.to_string());
                 (state.incarnation(), name)
             });
+            // A restore from a backup raises the incarnation and is expected to lose entries, so it gives no alarm.
             if seen.incarnation == incarnation {
                 let voters = self.raft.membership().voters().count();
                 self.quarantine.alarm_if_behind_host(&name, seen.index, applied.index, voters);
@@ -203,6 +214,7 @@ fn not_committed(error: &ProposeError) -> Refusal {
 /// Sends the refusal to the agent and closes the connection.
 async fn send_refusal(send: &mut quinn::SendStream, quic: &quinn::Connection, refusal: Refusal) {
     let code = if matches!(refusal, Refusal::Removed) { close::REMOVED } else { close::REFUSED };
+    // A silent refusal has no message. It only closes the connection.
     let message = match refusal.into_message() {
         Ok(message) => message,
         Err(reason) => {

@@ -1,5 +1,7 @@
 //! An accepted TLS connection as the gRPC server uses it. The wrapper carries the peer's identity, and fails
 //! the next read when the node wants the connection closed.
+//!
+//! The *join port* is where newcomers get their first certificate, so its peers present none.
 
 use std::io;
 use std::net::SocketAddr;
@@ -29,20 +31,23 @@ pub(crate) struct ConnectionInfo {
 
 /// One accepted connection.
 pub(crate) struct Accepted {
+    /// `Gather` coalesces small writes.
     tls: Gather<TlsStream<TcpStream>>,
     info: ConnectionInfo,
     /// Resolves when the peer's key is removed from the cluster or the node stops.
     closed: Pin<Box<WaitForCancellationFutureOwned>>,
     /// Set only on the join port.
     unauthenticated: Option<Unauthenticated>,
-    _slot: ConnectionGuard,
+    /// Keeps the connection in the node's list of open connections until it is dropped.
+    _registration: ConnectionGuard,
 }
 
-/// The limits of a connection to the join port, where peers never authenticate. It has a fixed lifetime, and
-/// counts against the port's limit on unauthenticated connections, so a newer one may evict it.
+/// The limits of a connection to the join port, where peers never authenticate. Such a connection has a fixed
+/// lifetime. It also counts against the port's limit on unauthenticated connections, so a newer connection may evict it.
 pub(crate) struct Unauthenticated {
     lifetime: Pin<Box<Sleep>>,
     evicted: Pin<Box<WaitForCancellationFutureOwned>>,
+    /// This connection's place within that limit.
     slot: PreauthSlot,
 }
 
@@ -62,11 +67,11 @@ impl Accepted {
     pub(crate) fn new(
         tls: TlsStream<TcpStream>,
         info: ConnectionInfo,
-        slot: ConnectionGuard,
+        registration: ConnectionGuard,
         unauthenticated: Option<Unauthenticated>,
     ) -> Self {
-        let closed = Box::pin(slot.token().clone().cancelled_owned());
-        Self { tls: Gather::new(tls), info, closed, unauthenticated, _slot: slot }
+        let closed = Box::pin(registration.token().clone().cancelled_owned());
+        Self { tls: Gather::new(tls), info, closed, unauthenticated, _registration: registration }
     }
 
     /// The error with which the connection must end now, if any.
@@ -104,9 +109,10 @@ impl AsyncRead for Accepted {
         if let Some(error) = self.close_reason(cx) {
             return Poll::Ready(Err(error));
         }
-        let filled = buf.filled().len();
+        let filled_before = buf.filled().len();
         let read = Pin::new(&mut self.tls).poll_read(cx, buf);
-        if let Some(unauthenticated) = self.unauthenticated.as_ref().filter(|_| buf.filled().len() > filled) {
+        let got_data = buf.filled().len() > filled_before;
+        if let Some(unauthenticated) = self.unauthenticated.as_ref().filter(|_| got_data) {
             unauthenticated.slot.record_activity();
         }
         read

@@ -15,8 +15,8 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use crate::grpc;
 use crate::peer::dial::Dialer;
 
-/// Short, so that this node notices an unresponsive peer before a client that views a terminal through it
-/// times out.
+/// A client may view a runner's terminal through this node and a peer. The ping interval is short, so that this node
+/// notices an unresponsive peer before that client times out.
 const KEEPALIVE: Duration = Duration::from_secs(2);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -49,7 +49,7 @@ impl Channels {
         Self { raft, dialer, by_node: Arc::default() }
     }
 
-    /// Returns a cache with its own connections, for traffic that must not queue behind other data.
+    /// Returns a new, empty cache. It opens its own connections, for traffic that must not queue behind other data.
     pub(crate) fn with_own_connections(self) -> Self {
         Self::new(self.raft, self.dialer)
     }
@@ -77,12 +77,13 @@ impl Channels {
     }
 
     /// Returns a channel with capacity for one more long-lived stream. The caller must keep the `Arc` for as
-    /// long as the stream. On a connection at its stream limit, a new call would wait until another ended,
-    /// which may take days.
+    /// long as the stream is open. The streams are counted because, on a connection at its stream limit, a new call
+    /// would wait until another ended, which may take days.
     ///
     /// # Errors
     /// As [`Self::channel`].
     pub(crate) fn for_viewer(&self, node: NodeId) -> Result<Arc<Channel>, PeerError> {
+        // This creates the node's entry in the cache, or replaces an outdated one.
         self.channel(node)?;
         let mut by_node = self.by_node.lock().unwrap_or_else(PoisonError::into_inner);
         let cached = by_node.get_mut(&node).ok_or(PeerError::Unknown(node))?;

@@ -15,6 +15,7 @@ use sha2::{Digest, Sha256};
 
 use super::reply::{self, Problem};
 
+/// The output of the build of the web page.
 #[derive(RustEmbed)]
 #[folder = "ui/dist"]
 #[allow_missing = true]
@@ -22,6 +23,7 @@ struct Dist;
 
 struct File {
     plain: Bytes,
+    /// `None` if compression does not make the file smaller.
     gzip: Option<Bytes>,
     etag: String,
 }
@@ -39,14 +41,14 @@ static FILES: LazyLock<BTreeMap<Cow<'static, str>, File>> = LazyLock::new(|| {
     Dist::iter().filter_map(file).collect()
 });
 
-/// Returns a hash of all files. A page that stayed open during an upgrade compares it to notice that it is outdated.
+/// Returns a hash of all files. A page that stayed open during an upgrade sees the hash change, and so notices that it is outdated.
 pub(super) fn version() -> &'static str {
     static VERSION: LazyLock<String> = LazyLock::new(|| {
-        let mut all = Sha256::new();
+        let mut hasher = Sha256::new();
         Dist::iter()
             .filter_map(|name| Dist::get(&name))
-            .for_each(|file| all.update(file.metadata.sha256_hash()));
-        HEXLOWER.encode(&all.finalize()[..8])
+            .for_each(|file| hasher.update(file.metadata.sha256_hash()));
+        HEXLOWER.encode(&hasher.finalize()[..8])
     });
     &VERSION
 }
@@ -65,6 +67,7 @@ fn media_type(name: &str) -> &'static str {
     }
 }
 
+/// Answers a request for one of the files.
 pub(super) fn serve(parts: &Parts) -> Result<Response, Problem> {
     let name = match parts.uri.path().trim_start_matches('/') {
         "" => "index.html",

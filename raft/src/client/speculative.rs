@@ -1,5 +1,6 @@
-//! Writes two proposals with one append and one disk sync. The second is speculative: the caller computed it before knowing the result of
-//! the first, and it is refused when applied if that guess was wrong. The leader uses this to launch a runner and place it in one step.
+//! Writes two proposals with one append and one disk sync. The second is speculative: the caller computed it from a guess at the result
+//! of the first. If the guess was wrong, the state machine refuses the second. The leader uses this to launch a runner and assign it to
+//! a host in one step.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -30,10 +31,11 @@ impl Handle {
         // Both entries get the same timestamp from the leader's clock (rule P4), because they were decided together.
         first.at = self.leader_time_or(first.at);
         second.at = first.at;
-        let commands = [command(&first), command(&second)];
+        let commands = [encode(&first), encode(&second)];
         if commands.iter().any(|command| command.bytes.len() > ENTRY_BYTES_MAX) {
             return self.propose(first).await.map(|applied| (applied, None));
         }
+        // The number of proposals in flight is limited.
         let permit = self.permit().await?;
         let outcome = tokio::time::timeout(PROPOSE_TIMEOUT, self.write_pair(commands)).await;
         drop(permit);
@@ -50,6 +52,7 @@ impl Handle {
         }
     }
 
+    /// Appends both commands and waits for their results. Returns `Ok(None)` if nothing was written because this node does not lead.
     async fn write_pair(
         &self,
         commands: [Command; 2],
@@ -71,6 +74,6 @@ impl Handle {
     }
 }
 
-fn command(entry: &Entry) -> Command {
+fn encode(entry: &Entry) -> Command {
     Command { bytes: encode_entry(entry), decoded: Some(Arc::new(entry.clone())) }
 }

@@ -1,5 +1,6 @@
 //! Reads and changes the Raft membership. Changes happen one at a time (rule P21 in docs/protocol.md): each takes the [`MembershipView`]
-//! that the caller last read, and fails if the membership has changed since.
+//! that the caller last read, and fails if the membership has changed since. A *learner* is a member that copies the log but has no
+//! vote.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +19,7 @@ use crate::types::{LogId, Member, StoredMembership, TypeConfig};
 /// Voters that lose their vote stay as learners until [`Handle::remove_learner`].
 const KEEP_AS_LEARNERS: bool = true;
 
-/// A member as the configuration records it.
+/// A member as Raft's configuration records it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberInfo {
     pub node: NodeId,
@@ -32,6 +33,7 @@ pub struct MembershipView {
     pub members: Vec<MemberInfo>,
     /// Whether a change of voters is in progress (Raft's joint consensus).
     pub joint: bool,
+    /// The id of the log entry that set this membership.
     version: Option<LogId>,
 }
 
@@ -140,11 +142,11 @@ impl Handle {
         if !core.current_leadership().is_leader {
             return Vec::new();
         }
-        let (last, matched) = (core.last_log(), core.matched());
+        let (last_index, matched_by_peer) = (core.last_log(), core.matched());
         let progress = |member: MemberInfo| {
-            let own = (member.node == core.id()).then_some(last);
-            let matched = own.or_else(|| matched.get(&member.node.0).copied()).unwrap_or(0);
-            let lag = last.saturating_sub(matched);
+            let own = (member.node == core.id()).then_some(last_index);
+            let matched = own.or_else(|| matched_by_peer.get(&member.node.0).copied()).unwrap_or(0);
+            let lag = last_index.saturating_sub(matched);
             MemberProgress { node: member.node, voter: member.voter, matched, lag }
         };
         self.membership().members.into_iter().map(progress).collect()
@@ -153,13 +155,13 @@ impl Handle {
     /// Whether a member's log is close enough to this leader's for the member to become a voter.
     #[must_use]
     pub fn is_caught_up(&self, node: NodeId) -> bool {
+        // With `matched` at 0, the member has never answered and may not even be running.
         let caught_up = |progress: &MemberProgress| progress.matched > 0 && progress.lag <= CAUGHT_UP_LAG;
-        // A member that has never answered may not even be running.
         self.progress().iter().any(|progress| progress.node == node && caught_up(progress))
     }
 
-    /// Turns true when this node has been permanently removed from the cluster: the program must report that and exit. Its id is never
-    /// reused, so it may only come back as a new node with an empty directory.
+    /// Turns true when this node has been permanently removed from the cluster: the program must report that and exit. A node's id is
+    /// never reused, so the machine may only come back as a new node with an empty directory.
     #[must_use]
     pub fn removed(&self) -> watch::Receiver<bool> {
         self.shared.removed.subscribe()
@@ -172,6 +174,7 @@ impl Handle {
         metrics.membership_config.membership().get_node(&node.0).cloned()
     }
 
+    /// Commits `change`, unless the membership differs from `seen`.
     async fn change(
         &self,
         seen: &MembershipView,

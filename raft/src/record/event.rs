@@ -7,6 +7,7 @@ use stratavore_proto::raft as pb;
 use super::RecordError;
 use super::fields::{Field, Stored, message};
 
+// `message!(Type as Message { … })` generates both conversions. `at: at_ms` is a field that has another name in the protobuf message.
 message!(model::RecordedEvent as Event {
     id, at: at_ms, actor, kind, project, runner, epoch, host, host_name, reason, audit, link
 });
@@ -20,7 +21,8 @@ mod tests {
     use super::*;
     use crate::record::{decode_event, encode_event};
 
-    fn event_after(before: &model::Link) -> RecordedEvent {
+    /// An event with every field set, which follows an event whose link is `previous`.
+    fn event_after(previous: &model::Link) -> RecordedEvent {
         let audit = AuditRecord { verb: "v".into(), arguments: "a=1".into(), outcome: "done".into() };
         let mut event = RecordedEvent {
             id: EventId { incarnation: 1, index: 300, ordinal: 2 },
@@ -36,7 +38,7 @@ mod tests {
             audit: Some(audit.into()),
             link: None,
         };
-        event.link = Some(event.link_after(before));
+        event.link = Some(event.link_after(previous));
         event
     }
 
@@ -45,13 +47,13 @@ mod tests {
         /// same event.
         #[test]
         fn an_altered_byte_of_a_stored_event_breaks_its_link(at in any::<prop::sample::Index>(), bits in 1_u8..) {
-            let before = [3; 32];
-            let event = event_after(&before);
+            let previous = [3; 32];
+            let event = event_after(&previous);
             let mut bytes = encode_event(&event);
             let at = at.index(bytes.len());
             bytes[at] ^= bits;
             if let Ok(altered) = decode_event(&bytes) {
-                prop_assert!(altered == event || altered.link != Some(altered.link_after(&before)));
+                prop_assert!(altered == event || altered.link != Some(altered.link_after(&previous)));
             }
         }
     }

@@ -1,5 +1,5 @@
-//! A *fence* keeps a runner's processes together, so that all of them can be found and killed. The runner's *shim*, the process that
-//! owns its terminal, sets it up. There are three kinds:
+//! A *fence* keeps a runner's processes together, so that all of them can be found and killed. The runner's *shim* sets the fence
+//! up; the shim is the process that owns the runner's terminal. There are three kinds of fence:
 //!
 //! | fence | how all processes are killed | how they die when the shim dies (rule P11 in docs/protocol.md) |
 //! |---|---|---|
@@ -7,7 +7,7 @@
 //! | `pidns` | by killing pid 1 of the runner's PID namespace | pid 1 has SIGKILL as its parent-death signal |
 //! | `weak` | one by one; the shim is a subreaper, so it finds every descendant | they do not |
 //!
-//! The shim also kills its descendants one by one under the other two kinds, because a process may leave its cgroup.
+//! With `cgroup` and `pidns` the shim also kills its descendants one by one, because a process may leave its cgroup.
 
 pub mod cgroup;
 pub mod descendants;
@@ -42,18 +42,19 @@ impl Kind {
 /// The fence resources created for one runner before its command starts.
 #[derive(Debug)]
 pub struct Fence {
+    /// The runner's own cgroup v2, or `None` if the fence is of another kind.
     pub leaf: Option<Leaf>,
     /// The runner's cgroup v1 directories, which are removed at the end.
     v1_dirs: Vec<String>,
     /// The path of the file that counts OOM kills.
     oom_counter: String,
-    /// The OOM counter's value at the start, if it counts the kills of others too.
+    /// The OOM counter's value at the start, if the counter is shared with other processes. `None` if it is the runner's own.
     shared_oom_kills: Option<u64>,
 }
 
 impl Fence {
-    /// Creates the leaf and sets the resource limits. If the leaf cannot be created, another kind of fence is used. If a limit cannot
-    /// be set, that is an error, because the command would run without it.
+    /// Creates the leaf and sets the resource limits, as `order` specifies. If the leaf cannot be created, another kind of fence is used.
+    /// If a limit cannot be set, that is an error, because the command would run without it.
     ///
     /// # Errors
     /// When a cgroup file cannot be written; the error names it.
@@ -61,6 +62,7 @@ impl Fence {
         let leaf = if order.cgroup.is_empty() { None } else { Leaf::create(Path::new(&order.cgroup)).ok() };
         let with_path =
             |path: &str, error: io::Error| io::Error::new(error.kind(), format!("{path}: {error}"));
+        // These are the cgroup v1 directories that the command will join.
         for dir in &order.join {
             std::fs::create_dir_all(dir).map_err(|error| with_path(dir, error))?;
         }
@@ -87,12 +89,13 @@ impl Fence {
             leaf.remove();
         }
         for dir in &self.v1_dirs {
-            // This fails only if a process survived, and the exit record already names that process.
+            // This fails only if a process survived, and the record of the runner's exit already names that process.
             drop(std::fs::remove_dir(dir));
         }
     }
 }
 
+/// Reads the number of OOM kills from the cgroup file at the path `counter`; 0 if it cannot be read.
 fn oom_kills(counter: &str) -> u64 {
     let text = std::fs::read_to_string(counter).unwrap_or_default();
     text.lines().find_map(|line| line.strip_prefix("oom_kill ")?.trim().parse().ok()).unwrap_or(0)

@@ -1,5 +1,6 @@
 //! Shows an agent's question during `stratavore attach` when the agent program's own screen does not show it. The question is drawn over
-//! the last rows of the terminal. The user answers with the prefix key (the first detach key, Ctrl-] by default) followed by a digit.
+//! the last rows of the terminal. The user answers with the *prefix key* followed by a digit. The prefix key is the first key of
+//! the sequence that detaches from the terminal, Ctrl-] by default.
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
@@ -13,6 +14,7 @@ use crate::filter::one_line;
 use crate::term::visible::escape_invisible;
 use crate::view;
 
+/// The pause before a broken stream of questions is opened again.
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
 /// Answers are ignored for this long after a question has left the screen, because they were meant for that question and not for the next
 /// one.
@@ -35,7 +37,7 @@ pub(crate) struct Questions {
     shown: Option<Box<Question>>,
     /// When the previous question left the screen.
     last_closed_at: Option<Instant>,
-    /// The name of the prefix key. `None` if a single key detaches; questions cannot be answered by keys then.
+    /// The name of the prefix key. `None` if the detach sequence is a single key; questions then cannot be answered with keys.
     prefix: Option<String>,
 }
 
@@ -56,6 +58,7 @@ pub(super) fn open(
     (Questions { updates, answers, shown: None, last_closed_at: None, prefix }, task)
 }
 
+/// Sends an update whenever the session's questions change. `session` may be the id of the session's runner.
 async fn watch_questions(client: &Client, session: String, sender: &mpsc::Sender<Update>) {
     let request = WatchQuestionsRequest { session, project: String::new() };
     loop {
@@ -79,6 +82,7 @@ async fn watch_questions(client: &Client, session: String, sender: &mpsc::Sender
     }
 }
 
+/// Passes the answers that the user has typed to the cluster, and reports a refusal through `sender`.
 async fn send_answers(
     client: &Client,
     mut typed: mpsc::Receiver<(String, String)>,
@@ -122,18 +126,19 @@ impl Questions {
         offered.map_or(0, |question| u8::try_from(question.choices.len()).unwrap_or(u8::MAX).min(9))
     }
 
-    /// Answers the shown question with the choice at index `at`.
-    pub(super) fn answer(&self, at: u8) {
+    /// Answers the shown question with the choice at `index`, which counts from 0.
+    pub(super) fn answer(&self, index: u8) {
         if let Some(question) = &self.shown
             && self.last_closed_at.is_none_or(|at| at.elapsed() > ANSWER_DELAY)
-            && let Some(choice) = question.choices.get(usize::from(at))
+            && let Some(choice) = question.choices.get(usize::from(index))
         {
             self.answers.try_send((question.id.clone(), choice.clone())).ok();
         }
     }
 
     /// The lines of the overlay, or an empty string if there is no question. A long question is cut to fit the lower half of the window.
-    /// Each line of the agent's text begins with a bar, so that it cannot imitate our instructions.
+    /// Each line of the agent's text begins with a bar, so that it cannot imitate our instructions. `has_keys` says whether this user's
+    /// keys are read, and can thus answer.
     pub(super) fn overlay(&self, window: Option<WindowSize>, has_keys: bool) -> String {
         let Some(question) = &self.shown else { return String::new() };
         let (rows, cols) = window.map_or((usize::MAX, 80), |size| (size.rows as usize, size.cols as usize));
@@ -162,15 +167,15 @@ impl Questions {
     }
 }
 
-/// Wraps a line into rows that begin with `mark` and are padded to `width` cells. Control characters and invisible ones are escaped.
-fn wrapped(line: &str, mark: &str, width: usize) -> Vec<String> {
-    let (mut rows, mut row, mut used) = (Vec::new(), mark.to_owned(), mark.len());
+/// Wraps a line into rows that begin with `margin` and are padded to `width` cells. Control characters and invisible ones are escaped.
+fn wrapped(line: &str, margin: &str, width: usize) -> Vec<String> {
+    let (mut rows, mut row, mut used) = (Vec::new(), margin.to_owned(), margin.len());
     let padded = |row: String, used: usize| row + &" ".repeat(width.saturating_sub(used));
     for c in one_line(&escape_invisible(line)).chars() {
         let cells = c.width().unwrap_or(0);
-        if used + cells > width && used > mark.len() {
-            rows.push(padded(std::mem::replace(&mut row, mark.to_owned()), used));
-            used = mark.len();
+        if used + cells > width && used > margin.len() {
+            rows.push(padded(std::mem::replace(&mut row, margin.to_owned()), used));
+            used = margin.len();
         }
         row.push(c);
         used += cells;

@@ -1,6 +1,6 @@
 //! `stratavore sessions import`: turns a Claude Code or Codex conversation on this machine into a session that can be resumed on the
-//! cluster. It writes the session's journal, the log of records that a host would have written, uploads it, and then registers the
-//! session.
+//! cluster. A session's *journal* is the log of records that its host normally writes. This command writes such a journal, uploads
+//! it, and then registers the session.
 
 use std::path::PathBuf;
 
@@ -14,7 +14,7 @@ use crate::app::App;
 use crate::cmd::new;
 use crate::errors::{Exit, Failure, Result};
 use crate::session::store::Store;
-use crate::session::{self, cannot, tree, variable};
+use crate::session::{self, cannot, tree, variable as env_var};
 use crate::{complete, view};
 
 /// The session's name uses at most this much of the project's name, because a name has at most 63 characters.
@@ -43,13 +43,15 @@ pub(super) async fn run(app: &App, args: ImportArgs) -> Result<()> {
         tree::uploadable_directory(&args.from)?
     };
     let conversation =
-        Conversation::find(args.conversation.as_deref(), &variable, &dir).map_err(|error| {
+        Conversation::find(args.conversation.as_deref(), &env_var, &dir).map_err(|error| {
             Failure::new(Exit::NotFound, "there is no conversation to import")
                 .cause(error.to_string())
                 .next("stratavore sessions import --help")
         })?;
     let (kind, project) = (conversation.kind, args.project.map_or_else(|| new::name_of(&dir), Ok)?);
-    new::ensure(app, &project, &dir, 1, Some(kind)).await?;
+    // Creates the project if it is missing.
+    let min_runners = 1;
+    new::ensure(app, &project, &dir, min_runners, Some(kind)).await?;
     let (id, at_ms) = (Uuid::new_v4().to_string(), tree::now_ms());
     let begin = Begin {
         at_ms,
@@ -66,13 +68,17 @@ pub(super) async fn run(app: &App, args: ImportArgs) -> Result<()> {
     Record::Begin(Box::new(begin)).write(&mut journal);
     let totals = Totals { at_ms, ..write_conversation(&conversation, &mut journal) };
     if !args.no_files {
+        // Uploads the directory as the session's first checkpoint, which is a snapshot of its files.
         let mark = tree::send(app, Trees { scope: &id, project: &project }, dir, totals.turns).await?;
         Record::Checkpoint(Box::new(mark)).write(&mut journal);
     }
+    // The journal ends as if the program had exited by itself, without being cut off within a turn.
     [Record::Totals(totals), Record::End { cut: false, by_itself: true }]
         .iter()
         .for_each(|record| record.write(&mut journal));
+    // A session has a numbered journal for each start. Number 0 holds what it was given at its creation.
     remote::put(&Store::new(app, "send the conversation"), &names::journal(&id, 0), &journal).await?;
+    // So far the session exists only as stored files. Adopting it registers it in the cluster.
     let session = session::get_or_adopt(app, &id).await?;
     let next = format!("next: stratavore resume {}", session.name);
     view::session::print(app.output(), &[session])?;
@@ -99,7 +105,8 @@ fn write_conversation(conversation: &Conversation, journal: &mut Vec<u8>) -> Tot
                 .read(file, text.as_bytes())
                 .into_iter()
                 .for_each(|message| Record::Said { role: message.role, text: message.text }.write(journal));
-            if std::mem::replace(&mut turns, reader.summary().turns) < turns {
+            let turns_before = std::mem::replace(&mut turns, reader.summary().turns);
+            if turns_before < turns {
                 Record::Turn(turns).write(journal);
             }
         }
@@ -108,6 +115,7 @@ fn write_conversation(conversation: &Conversation, journal: &mut Vec<u8>) -> Tot
         title, last_sentence, input_tokens, output_tokens, cache_tokens, ..
     } = reader.summary();
     Totals {
+        // The agent program's own id for the conversation.
         own_id: conversation.own_id.clone(),
         title,
         turns,

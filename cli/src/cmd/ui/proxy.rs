@@ -1,5 +1,5 @@
 //! The local proxy of `stratavore ui`, which forwards a browser's requests to a node. Ordinary requests share this program's connection
-//! to the cluster, and are sent again through the next node if it breaks. Each WebSocket gets its own connection.
+//! to the cluster, and are sent again through the next node if that connection breaks. Each WebSocket gets its own connection.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -121,6 +121,7 @@ impl Proxy<'_> {
         let (mut parts, body) = request.into_parts();
         Gate::check_host(&parts)?;
         if matches!(parts.method, Method::GET | Method::HEAD) && is_file(parts.uri.path()) {
+            // The node is asked even with `--files`, because its response has the content security policy.
             let node_response = self.forward(&parts, Bytes::new()).await?;
             return Ok(self
                 .files
@@ -136,6 +137,7 @@ impl Proxy<'_> {
         let body = Limited::new(body, BODY_BYTES_MAX).collect().await.map_err(|_| TOO_LARGE)?.to_bytes();
         if is_login {
             let login: Value = serde_json::from_slice(&body).unwrap_or_default();
+            // The secret of the login link is exchanged for a cookie and a key. The browser must send both with every API request.
             let (cookie, key) = self.gate.login(login["secret"].as_str().unwrap_or_default(), from)?;
             let mut response = uncached_response("application/json", json!({ "key": key }).to_string());
             response.headers_mut().extend(cookie.parse().map(|cookie| (header::SET_COOKIE, cookie)));
@@ -152,13 +154,14 @@ impl Proxy<'_> {
                 .flatten()
                 .ok_or(UNREACHABLE);
         }
-        // The key makes the node apply a change only once, even if `forward` sends it again.
+        // An idempotency key makes the node apply a change only once, even if `forward` sends it again.
         if let Ok(id) = HeaderValue::from_str(&Uuid::new_v4().to_string()) {
             parts.headers.entry("idempotency-key").or_insert(id);
         }
         self.forward(&parts, body).await
     }
 
+    /// Sends a request to the cluster, and tries other nodes if the connection fails.
     async fn forward(&self, parts: &Parts, body: Bytes) -> Result<Response, Refusal> {
         let send = async |channel: Channel| {
             let answer = channel
@@ -172,6 +175,7 @@ impl Proxy<'_> {
             match self.client.attempt_once(&send).await {
                 Ok(response) => {
                     if response.status() == StatusCode::SERVICE_UNAVAILABLE {
+                        // The next request then goes to another node.
                         self.client.disconnect();
                     }
                     return Ok(response);
@@ -185,6 +189,7 @@ impl Proxy<'_> {
         }
     }
 
+    /// Opens a WebSocket to a node, and joins it to the browser's connection. Returns the node's response, or `None` on a failure.
     async fn upgrade(&self, mut parts: Parts) -> Option<Response> {
         let stream = self.websocket_dialer.dial(self.client.first_endpoint()).await.ok()?;
         let (mut sender, connection) =

@@ -1,5 +1,6 @@
-//! Implements the output formats of `-o`. A command produces only a table or JSON. This module derives YAML, CSV and plain names
-//! from the JSON, and `wide` is the table with all its columns. So every command supports all formats without code of its own.
+//! Implements the output formats of `-o`. A command produces only a table or JSON, and this module derives YAML, CSV and plain
+//! names from the JSON. So every command supports all formats without code of its own. The format `wide` is the table with all its
+//! columns. A [`Tree`] is a JSON value that keeps the order of its fields.
 
 pub(super) mod csv;
 mod tree;
@@ -15,6 +16,7 @@ use crate::filter;
 const NAME_FIELDS: [&str; 11] =
     ["item", "name", "id", "scope", "source", "project", "person", "model", "host", "account", "day"];
 
+/// The format that the user chose with `-o`.
 static CHOSEN: OnceLock<Format> = OnceLock::new();
 
 /// The CSV columns of streamed output, which are taken from its first record.
@@ -66,6 +68,7 @@ pub(super) fn record(json: &str) -> serde_json::Result<String> {
     })
 }
 
+/// Returns the output of `-o name`: the name of each item on its own line.
 fn names(items: &[Tree]) -> String {
     let name = |item: &Tree| {
         NAME_FIELDS.iter().find_map(|field| match item.get(field)? {
@@ -83,6 +86,7 @@ fn names(items: &[Tree]) -> String {
 
 /// Escapes the characters that JSON allows in a string, but that a terminal or a YAML parser would interpret.
 fn escaped(json: &str) -> String {
+    // DEL and the C1 controls, line separators, marks that change the text direction, the byte order mark, and non-characters.
     let needs_escape = |c: char| {
         matches!(c, '\u{7f}'..='\u{9f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
             || matches!(c, '\u{feff}' | '\u{fffe}' | '\u{ffff}')

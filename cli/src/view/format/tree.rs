@@ -17,6 +17,7 @@ pub(super) enum Tree {
 }
 
 impl Tree {
+    /// Returns the fields of an object. Any other value has none.
     pub(super) fn fields(&self) -> &[(String, Self)] {
         if let Self::Object(fields) = self { fields } else { &[] }
     }
@@ -25,7 +26,8 @@ impl Tree {
         self.fields().iter().find(|(name, _)| name == field).map(|(_, value)| value)
     }
 
-    /// Returns the elements of the `items` field. A value without that field is treated as a single item.
+    /// Returns the elements of the `items` field, in which commands print their lists. A value without that field is treated as a
+    /// single item.
     pub(super) fn items(&self) -> &[Self] {
         match self.get("items") {
             Some(Self::List(items)) => items,
@@ -48,20 +50,20 @@ impl Tree {
     }
 }
 
-/// Quotes text as a JSON string, which is also a valid YAML string.
+/// Quotes text as a JSON string, which is also a valid YAML string. Characters that a terminal would interpret are escaped.
 pub(super) fn quoted(text: &str) -> String {
     super::escaped(&serde_json::Value::from(text).to_string())
 }
 
 impl<'de> Deserialize<'de> for Tree {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(Builder)
+        deserializer.deserialize_any(TreeVisitor)
     }
 }
 
-struct Builder;
+struct TreeVisitor;
 
-impl<'de> Visitor<'de> for Builder {
+impl<'de> Visitor<'de> for TreeVisitor {
     type Value = Tree;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {

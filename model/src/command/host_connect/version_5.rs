@@ -1,7 +1,9 @@
 //! How cluster version 5, the first release, handles runners that are absent from the list that a host sends on connecting. Clusters that
 //! were not raised to version 6 need exactly this behaviour (rule P22 in docs/protocol.md).
 //!
-//! An epoch is one start of a runner. A runner is lost while the cluster cannot tell whether it runs.
+//! An epoch is one start of a runner. It is identified by the log position of the runner's placement on its host. `self.seen` is the
+//! newest position whose placements the host has received, and `self.observations` is the host's list. A runner is lost while the
+//! cluster cannot tell whether it runs.
 
 use std::collections::BTreeSet;
 
@@ -14,8 +16,9 @@ use crate::runner::{Lost, RunnerRecord, RunnerState};
 use crate::tx::Tx;
 
 impl HostConnect {
-    /// Whether the runner ran under the host's earlier boot and is not listed now (rule P8). That holds even if the host's disk is an older
-    /// copy that has never seen its placement. An entry with `rev` 0 means only that the host has a directory for it, not that it ran.
+    /// Whether the runner ran under the host's earlier boot and is not listed now (rule P8). This holds even if the host's disk is an older
+    /// copy that has never seen the runner's placement. `rev` counts the reports about a runner. An entry with `rev` 0 does not count as
+    /// listed: it means only that the host has a directory for the runner.
     fn died_with_its_boot(&self, runner: &RunnerRecord) -> bool {
         let mut listed = self.observations.iter().filter(|o| o.rev > 0 && o.runner == runner.id);
         runner.state != RunnerState::Starting && !listed.any(|o| Some(o.epoch) == runner.epoch)
@@ -25,10 +28,10 @@ impl HostConnect {
     /// a runner has ended; within the same boot it is only lost.
     pub(super) fn reconcile_absent_version_5(&self, tx: &mut Tx<'_>, rebooted: bool) {
         let listed: BTreeSet<_> = self.observations.iter().map(|o| (o.runner, o.epoch)).collect();
-        let over = |runner: &RunnerRecord| rebooted && self.died_with_its_boot(runner);
+        let died = |runner: &RunnerRecord| rebooted && self.died_with_its_boot(runner);
         let absent = tx.state().runners_on(self.host).filter(|runner| {
             runner.epoch.is_some_and(|epoch| {
-                over(runner) || (Some(epoch) <= self.seen && !listed.contains(&(runner.id, epoch)))
+                died(runner) || (Some(epoch) <= self.seen && !listed.contains(&(runner.id, epoch)))
             })
         });
         let absent: Vec<_> = absent.cloned().collect();
@@ -53,15 +56,19 @@ impl HostConnect {
         }
     }
 
-    /// Gives a new epoch to each runner whose placement the host has not received. It will run under the new boot, and a later confirmation
-    /// of the reboot ends every epoch from before (rule P8).
+    /// Gives a new epoch to each runner whose placement the host has not received. Such a runner will run under the new boot, so it must
+    /// not keep its old epoch: a later confirmation of the reboot ends every epoch from before it (rule P8).
     fn renew_epoch_for_new_boot(&self, tx: &mut Tx<'_>, listed: &BTreeSet<(RunnerId, Epoch)>) {
         let unsent = tx.state().runners_on(self.host).filter(|runner| {
-            let new = runner.epoch.is_some_and(|epoch| !listed.contains(&(runner.id, epoch)));
-            runner.state == RunnerState::Starting && runner.lost.is_none() && runner.epoch > self.seen && new
+            let unlisted = runner.epoch.is_some_and(|epoch| !listed.contains(&(runner.id, epoch)));
+            runner.state == RunnerState::Starting
+                && runner.lost.is_none()
+                && runner.epoch > self.seen
+                && unlisted
         });
         let unsent: Vec<_> = unsent.cloned().collect();
         for runner in unsent {
+            // `tx.epoch()` is the log position of the entry that is being applied.
             let runner = RunnerRecord { epoch: Some(tx.epoch()), ..runner };
             tx.runner_event(EventKind::RunnerPlaced, &runner, HOST_REBOOTED);
             tx.put_runner(runner);
