@@ -29,9 +29,9 @@ const DISK_CHECK_PERIOD: Duration = Duration::from_secs(5);
 /// A marker whose modification time is off by this much was written before the clock was corrected.
 const CLOCK_ERROR: Duration = Duration::from_secs(60);
 
-/// How far one pass may advance the age cutoff. That is one day per hour of real time, so a clock that jumps ahead cannot delete
-/// everything at once (rule P4 in docs/protocol.md).
-const HISTORY_PER_PASS: Duration = Duration::from_secs(4 * 3600);
+/// How far one pass may advance the age cutoff, the time before which a directory counts as too old. This is one day per hour of real
+/// time, so a clock that jumps ahead cannot delete everything at once (rule P4 in docs/protocol.md).
+const CUTOFF_STEP_MAX: Duration = Duration::from_secs(4 * 3600);
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -57,7 +57,9 @@ impl Limits {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Ended {
     key: RunnerKey,
+    /// When the cluster acknowledged the end.
     acknowledged: SystemTime,
+    /// The size of the runner's directory.
     bytes: u64,
 }
 
@@ -74,10 +76,10 @@ pub(crate) async fn run(dir: DataDir, limits: Limits, inputs: mpsc::Sender<Input
         }
         due = Instant::now() + PERIOD;
         let dir = dir.clone();
-        let pass = tokio::task::spawn_blocking(move || pass(&dir, limits, shortfall, cutoff)).await;
-        match pass {
-            Ok(Ok((removed, next))) => {
-                cutoff = next;
+        let outcome = tokio::task::spawn_blocking(move || pass(&dir, limits, shortfall, cutoff)).await;
+        match outcome {
+            Ok(Ok((removed, next_cutoff))) => {
+                cutoff = next_cutoff;
                 for key in removed {
                     if inputs.send(Input::DirectoryRemoved(key)).await.is_err() {
                         return;
@@ -90,12 +92,14 @@ pub(crate) async fn run(dir: DataDir, limits: Limits, inputs: mpsc::Sender<Input
     }
 }
 
+/// The runners whose directories a pass has removed, and the new age cutoff.
 type Pass = (Vec<RunnerKey>, Option<SystemTime>);
 
 fn pass(dir: &DataDir, limits: Limits, shortfall: u64, cutoff: Option<SystemTime>) -> io::Result<Pass> {
     let (mut ended, now) = (Vec::new(), Now::read());
     for key in keys(dir)? {
-        if let Ok(acknowledged) = acknowledged_at(&dir.acknowledged(&key), &now) {
+        let marker = dir.acknowledged(&key);
+        if let Ok(acknowledged) = acknowledged_at(&marker, &now) {
             ended.push(Ended { acknowledged, bytes: size(&dir.runner(&key)), key });
         }
     }
@@ -118,6 +122,7 @@ fn pass(dir: &DataDir, limits: Limits, shortfall: u64, cutoff: Option<SystemTime
 struct Now {
     wall: SystemTime,
     boot_id: String,
+    /// The time since boot.
     boottime: Duration,
 }
 
@@ -165,19 +170,19 @@ fn plan(
 ) -> (Vec<RunnerKey>, Option<SystemTime>) {
     ended.sort_by_key(|runner| std::cmp::Reverse(runner.acknowledged));
     let oldest = ended.last().map(|runner| runner.acknowledged);
-    let wanted = now.checked_sub(limits.age);
-    let reachable = cutoff.max(oldest).map(|from| from + HISTORY_PER_PASS);
-    let cutoff = wanted.min(reachable);
+    let cutoff_by_age = now.checked_sub(limits.age);
+    let latest_allowed = cutoff.max(oldest).map(|from| from + CUTOFF_STEP_MAX);
+    let cutoff = cutoff_by_age.min(latest_allowed);
     // The space that a full disk needs is freed from the oldest ones.
-    let all = ended.iter().map(|runner| runner.bytes).fold(0, u64::saturating_add);
+    let total = ended.iter().map(|runner| runner.bytes).fold(0, u64::saturating_add);
     let bytes_max =
-        if shortfall == 0 { limits.bytes } else { limits.bytes.min(all.saturating_sub(shortfall)) };
+        if shortfall == 0 { limits.bytes } else { limits.bytes.min(total.saturating_sub(shortfall)) };
     let mut bytes = 0_u64;
     let mut remove = Vec::new();
-    for (newer, runner) in ended.into_iter().enumerate() {
+    for (newer_count, runner) in ended.into_iter().enumerate() {
         bytes = bytes.saturating_add(runner.bytes);
         let too_old = cutoff.is_some_and(|cutoff| runner.acknowledged < cutoff);
-        if too_old || newer >= limits.count || bytes > bytes_max {
+        if too_old || newer_count >= limits.count || bytes > bytes_max {
             remove.push(runner.key);
         }
     }
@@ -242,8 +247,8 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let marker = temp.path().join("acknowledged");
         std::fs::write(&marker, marker_content()).unwrap();
-        let late = SystemTime::now() - 8 * DAY;
-        std::fs::File::open(&marker).unwrap().set_modified(late).unwrap();
+        let long_ago = SystemTime::now() - 8 * DAY;
+        std::fs::File::open(&marker).unwrap().set_modified(long_ago).unwrap();
         let age =
             |now: &Now| now.wall.duration_since(acknowledged_at(&marker, now).unwrap()).unwrap_or_default();
         assert!(age(&Now::read()) < HOUR, "it was made just now");
@@ -251,7 +256,7 @@ mod tests {
         let rebooted = Now { boot_id: "another".into(), ..Now::read() };
         assert!(age(&rebooted) < HOUR);
         std::fs::write(&marker, "").unwrap();
-        std::fs::File::open(&marker).unwrap().set_modified(late).unwrap();
+        std::fs::File::open(&marker).unwrap().set_modified(long_ago).unwrap();
         assert!(age(&Now::read()) > 7 * DAY, "a marker of the first release has its date alone");
     }
 

@@ -50,20 +50,22 @@ pub(crate) async fn stop(args: args::Stop) -> Result<String, Failure> {
     let sockets = recorded_socket_dir(&dir)
         .filter(|path| path.is_dir())
         .map_or_else(|| default_socket_dir(&membership), Ok)?;
-    let (request, finish) = match (args.runners, args.shutdown) {
+    let (request, cause) = match (args.runners, args.shutdown) {
         (false, _) => (Request::Exit, HaltCause::HostStopped),
         (true, false) => (Request::StopRunners, HaltCause::HostStopped),
         (true, true) => (Request::Shutdown, HaltCause::HostShutdown),
     };
+    // The functions that wait for a lock return `Err(None)` for a timeout.
     let or_timeout = |failure: Option<Failure>| failure.unwrap_or_else(|| timeout_failure(&args));
     let ending = timeout_at(deadline, end_agent(&dir, &sockets, request));
     let _lock = ending.await.map_err(|_| or_timeout(None))?.map_err(or_timeout)?;
+    // This second lock is on the socket directory, which an agent on a copy of the data directory would use too.
     let _host_lock = wait_for_lock(deadline, || lock_host(&sockets)).await.map_err(or_timeout)?;
     if !args.runners {
         return Ok("the agent has ended; its runners keep running".into());
     }
     // Stop the runners that the agent did not stop, for example because it was dead.
-    let ended = timeout_at(deadline, stop_remaining_runners(&dir, &membership, sockets, finish.reason()))
+    let ended = timeout_at(deadline, stop_remaining_runners(&dir, &membership, sockets, cause.reason()))
         .await
         .map_err(|_| or_timeout(None))??;
     Ok(match ended {
@@ -72,8 +74,8 @@ pub(crate) async fn stop(args: args::Stop) -> Result<String, Failure> {
     })
 }
 
-/// Repeats the request until the agent has exited; returns the lock that it held. A starting agent holds its lock before it accepts
-/// requests.
+/// Repeats the request until the agent has exited, and returns the lock on the data directory that the agent held. Repeating is needed
+/// because a starting agent holds its lock before it accepts requests.
 async fn end_agent(dir: &DataDir, sockets: &Path, request: Request) -> Result<Lock, Option<Failure>> {
     loop {
         let retry_at = match control::send_request(&[dir.root(), sockets], request).await {
@@ -81,6 +83,7 @@ async fn end_agent(dir: &DataDir, sockets: &Path, request: Request) -> Result<Lo
                 info!("the agent has accepted the request");
                 Instant::now() + RETRY_DELAY
             }
+            // No agent is listening.
             Ok(false) => Instant::now() + RETRY_DELAY,
             Err(error) => {
                 warn!(%error, "the agent cannot be asked");
@@ -132,6 +135,7 @@ async fn stop_remaining_runners(
 ) -> Result<usize, Failure> {
     let launcher = launcher(membership, sockets);
     let registry = Arc::new(Registry::new(dir.clone()));
+    // Adopting connects to the running shims and puts the connections in the registry.
     let adopted = adopt_all(&launcher, &registry, Watermarks::default())
         .await
         .map_err(|error| Failure::of(Code::Generic, &error, "check the data directory"))?;
@@ -190,10 +194,12 @@ async fn stop_runner(
     }
 }
 
+/// Asks the shim to stop its runner, waits until the runner has ended, and then lets the shim exit.
 async fn run_stop_sequence(client: Client, reason: &str) -> Result<(), ClientError> {
     let mut watch = client.watch();
     if !has_ended(&watch.borrow_and_update().clone()) {
-        client.stop(false, reason).await?;
+        let force = false;
+        client.stop(force, reason).await?;
     }
     while !has_ended(&watch.borrow_and_update().clone()) {
         watch.changed().await.map_err(|_| ClientError::Gone)?;

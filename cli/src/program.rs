@@ -7,6 +7,7 @@ use std::sync::OnceLock;
 /// The program's name as it is written in messages.
 const NAME: &str = "stratavore";
 
+/// The name or path by which this program was called.
 static CALLED: OnceLock<String> = OnceLock::new();
 
 /// The options that select the cluster. A suggested command without them would go to another cluster.
@@ -15,7 +16,7 @@ const CLUSTER_OPTIONS: [&str; 3] = ["--config", "--context", "--cluster"];
 /// The cluster options that were typed, with their values. Each is preceded by a space.
 static TYPED_CLUSTER_OPTIONS: OnceLock<String> = OnceLock::new();
 
-/// Suggested commands that begin like this do not use the selected cluster, so the cluster options are not added to them.
+/// Suggested commands in which one of these follows the program's name do not use the selected cluster, so they get no cluster options.
 const CLUSTER_INDEPENDENT_COMMANDS: [&str; 5] = [" up", " down", " login", " context", " --"];
 
 /// Records the program's path and the cluster options from the command line. A name without a slash was found on PATH, so the
@@ -26,6 +27,7 @@ pub(crate) fn record_invocation(line: &[OsString]) {
     CALLED
         .get_or_init(|| words.first().filter(|word| word.contains('/')).map_or(NAME, |word| word).to_owned());
     let typed = words.iter().enumerate().filter_map(|(at, word)| {
+        // An option is written as `--option=value` or as `--option value`.
         let (option, value) = word.split_once('=').or_else(|| Some((word, words.get(at + 1)?)))?;
         CLUSTER_OPTIONS.contains(&option).then(|| format!(" {option} {}", quoted(value)))
     });

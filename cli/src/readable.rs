@@ -37,6 +37,7 @@ impl Readable {
     pub(crate) async fn wait(&self) -> io::Result<()> {
         loop {
             let mut guard = self.0.readable().await?;
+            // Tokio's readiness may be out of date, so a poll with a zero timeout confirms it.
             let mut polled = [PollFd::new(self.fd(), PollFlags::IN)];
             if poll(&mut polled, Some(&Timespec::default()))? > 0 {
                 guard.retain_ready();

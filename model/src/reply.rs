@@ -1,7 +1,7 @@
-//! The replies that applying an entry gives to its proposer. A refusal is a reply like any other.
+//! The replies that the proposer of a Raft log entry gets when the entry is applied. A refusal is a reply like any other.
 //!
 //! An epoch is one start of a runner. A fence is the leader's declaration that runners on a silent host are dead, so that they may start
-//! elsewhere; it is said to cover those runners.
+//! elsewhere. The fence is said to cover those runners.
 
 use std::sync::Arc;
 
@@ -126,7 +126,7 @@ impl FromStr for Code {
     }
 }
 
-/// A refusal that this version does not know.
+/// A refusal code that this version does not know.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("unknown refusal {0:?}")]
 pub struct UnknownCode(String);
@@ -142,13 +142,13 @@ pub struct Rejected {
     pub next: String,
     /// The request's field that is at fault, if one is.
     pub field: Option<String>,
-    /// The cluster's time, if the request was refused because the time in its id is too far off. The caller can compare it with its own
-    /// clock.
+    /// The cluster's time, if the request was refused because the timestamp in its request id is too far off. The caller can compare
+    /// the cluster's time with its own clock.
     pub cluster_time: Option<Millis>,
 }
 
 impl Rejected {
-    /// A refusal without field.
+    /// A refusal that names no field.
     #[must_use]
     pub fn new(code: Code, message: impl Into<String>, next: impl Into<String>) -> Self {
         Self { code, message: message.into(), next: next.into(), field: None, cluster_time: None }
@@ -201,7 +201,7 @@ pub struct ObservedKey {
     pub rev: u64,
 }
 
-/// A placement that apply did not accept.
+/// A proposed assignment of a runner to a host that the state machine refused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RefusedPlacement {
     pub runner: RunnerId,
@@ -240,10 +240,12 @@ pub enum Reply {
         runners: Vec<RunnerId>,
     },
     Restarted(RunnerId),
+    /// The runners that were placed on hosts, each with its new epoch, and the placements that were refused.
     Assigned {
         placed: Vec<(RunnerId, Epoch)>,
         refused: Vec<RefusedPlacement>,
     },
+    /// The host's reports about its runners have been recorded.
     Observed {
         acknowledged: Vec<ObservedKey>,
     },
@@ -259,7 +261,7 @@ pub enum Reply {
     },
     Host(HostId),
     Token(TokenId),
-    /// The key is registered as this identity.
+    /// A join token was redeemed, and the joiner's key is registered as this identity.
     Redeemed {
         identity: Actor,
         /// Host name, user name or node number.

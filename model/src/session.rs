@@ -1,5 +1,6 @@
-//! The row of a session: one conversation of an agent program, with its files. A session outlives its runners; the runner that currently
-//! runs it is its owner. The row is small, because the content is in the store, the nodes' replicated storage for sessions.
+//! A session's row in the replicated state. A session is one conversation of an agent program, such as Claude Code, with its files. A
+//! session outlives its runners; the runner that currently runs it is its owner. The row is small, because the content is in the store.
+//! The store is the nodes' replicated storage for sessions.
 //!
 //! An epoch is one start of a runner. Each epoch appends to its own journal in the store. A turn is one message and the agent's work on it.
 //! A checkpoint is a copy of the session's files at one moment. A parked session has released its host, and resumes later.
@@ -19,12 +20,13 @@ use crate::runner::{RunnerRecord, RunnerSpec, RunnerState};
 use crate::state::State;
 use crate::time::Millis;
 
-/// The feature (a word that a host's agent reports) of a host that can run sessions.
+/// A feature is a word with which a host reports an ability. This one says that the host can run sessions.
 pub const FEATURE: &str = "sessions";
 /// The prefix of the feature that says that a host has an agent program, as in `program:claude`.
 pub const PROGRAM_FEATURE: &str = "program:";
 /// Size limit for each sentence in a session's row.
 const SENTENCE_BYTES_MAX: usize = 200;
+/// The most file names that [`Summary::left_out`] keeps.
 const LEFT_OUT_MAX: usize = 8;
 /// How long a session is shown as `storing` at most. A host that has lost its files would never report that it has finished.
 const STORING_MS: u64 = 10 * 60 * 1000;
@@ -35,8 +37,11 @@ pub enum Workspace {
     /// In the launch's directory itself, or in a new git worktree if a live session already works there.
     #[default]
     Auto,
+    /// In the launch's directory itself.
     Path,
+    /// In a new git worktree of the launch's directory.
     Worktree,
+    /// In a new, empty directory.
     Scratch,
 }
 
@@ -49,6 +54,7 @@ pub struct SessionSpec {
     pub resumes: bool,
     /// The name of the adapter, the code that drives the agent program.
     pub agent: String,
+    /// Whether the user talks to the program in lines of text instead of through its own screen.
     pub chat: bool,
     pub workspace: Workspace,
     /// The feature that its host must have.
@@ -65,6 +71,7 @@ pub struct SessionSpec {
 pub struct Origin {
     /// The name under which the store keeps the source; for a session, its id.
     pub scope: String,
+    /// The place in the source's journals up to which it is copied.
     pub end: Point,
     /// If set, the conversation is copied only up to the end of this turn.
     pub turn: Option<u32>,
@@ -94,9 +101,9 @@ pub struct ResumePoint {
 pub struct Summary {
     /// starting, working, waiting, idle, throttled, parked or failed; empty if the program does not report it.
     pub activity: String,
-    /// What it waits for, or the error.
+    /// What the program waits for, or its error.
     pub detail: String,
-    /// When a throttled session continues; 0 = not known.
+    /// When a session that a provider's rate limit has throttled continues; 0 = not known.
     pub until_ms: u64,
     /// The program's own id of the conversation.
     pub own_id: String,
@@ -115,11 +122,11 @@ pub struct Summary {
     pub checkpoint_at_ms: u64,
     /// The files that this checkpoint leaves out.
     pub left_out: Vec<String>,
-    /// The work tree on its host.
+    /// The path of the work tree on the session's host.
     pub tree: String,
     /// The first of the ten network ports that are reserved for the session.
     pub port: u32,
-    /// Why it cannot be stored at the moment.
+    /// Why the session cannot be saved to the store at the moment.
     pub problem: String,
     /// Whether the store has data that is not part of the conversation: what a cut-off host wrote after the session had continued
     /// elsewhere, or the files from before a rewind.
@@ -178,6 +185,7 @@ pub struct SessionRecord {
     pub requested_host: Option<HostId>,
     pub summary: Summary,
     pub created_at: Millis,
+    /// When the session was last active, for example when its host last reported about it.
     pub active_at: Millis,
     /// The recent times at which a host died while running it.
     pub losses: Vec<Millis>,
@@ -208,10 +216,10 @@ impl SessionRecord {
         state.runner(self.runner?).filter(|runner| runner.is_live() || !runner.settled)
     }
 
-    /// The host to place it on if it fits: the one that a person requested, or else its last host, which has its files.
+    /// The host to place the session on if it fits: the one that a person requested, or else the last one, which has the files.
     #[must_use]
     pub fn preferred_host(&self) -> Option<HostId> {
-        self.requested_host.or_else(|| self.resume_point.map(|joint| joint.host))
+        self.requested_host.or_else(|| self.resume_point.map(|point| point.host))
     }
 
     /// The origin, if the session has not been copied from it yet.
@@ -220,11 +228,11 @@ impl SessionRecord {
         self.spec.session.as_ref()?.origin.as_ref().filter(|_| self.resume_point.is_none() && !self.deleted)
     }
 
-    /// Its program has ended, and a responsive host has not sent its final report yet.
+    /// Whether the session's program has ended, and a responsive host has not sent its final report yet.
     #[must_use]
     pub fn is_being_stored(&self, state: &State) -> bool {
         let is_host_ready =
-            |joint: ResumePoint| state.host(joint.host).is_some_and(|host| host.state == HostState::Ready);
+            |point: ResumePoint| state.host(point.host).is_some_and(|host| host.state == HostState::Ready);
         !self.summary.closed
             && !self.deleted
             && state.now().since(self.active_at) < STORING_MS
@@ -247,7 +255,7 @@ impl SessionRecord {
             "lost"
         } else if owner.state == RunnerState::Pending {
             if owner.marks.parked.is_some() { "parked" } else { "pending" }
-        } else if owner.epoch != self.resume_point.map(|joint| joint.epoch) {
+        } else if owner.epoch != self.resume_point.map(|point| point.epoch) {
             "starting"
         } else {
             let activities = ["starting", "working", "waiting", "idle", "throttled", "parked", "failed"];
@@ -255,7 +263,7 @@ impl SessionRecord {
         }
     }
 
-    /// What it waits for, or its error.
+    /// What the session waits for, or its error.
     #[must_use]
     pub fn detail(&self, state: &State) -> String {
         let parked = self.owner(state).filter(|owner| owner.state == RunnerState::Pending);
@@ -297,8 +305,8 @@ pub fn of_runner<'a>(state: &'a State, runner: &RunnerRecord) -> Option<&'a Sess
 pub fn resolve<'a>(state: &'a State, text: &str) -> Result<&'a SessionRecord, Rejected> {
     let text = text.to_ascii_lowercase();
     let all = || state.sessions().filter(|session| !session.deleted);
-    let of_runner = || Some(state.runner(text.parse().ok()?)?.spec.session.as_ref()?.id);
-    let exact = text.parse().ok().or_else(of_runner).and_then(|id| state.session(id));
+    let by_runner_id = || Some(state.runner(text.parse().ok()?)?.spec.session.as_ref()?.id);
+    let exact = text.parse().ok().or_else(by_runner_id).and_then(|id| state.session(id));
     let named = || {
         let named = all().filter(|session| session.name.as_str() == text);
         named.max_by_key(|session| (session.owner(state).is_some(), session.active_at))

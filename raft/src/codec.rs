@@ -1,5 +1,5 @@
-//! The envelope around each value that a node stores for Raft: log entries, and single values of metadata such as the vote (called
-//! cells). An envelope has a version byte, a header, the body and a checksum.
+//! The envelope around each value that a node stores for Raft. Such a value is a log entry or a cell. A cell is a single value of
+//! metadata, such as the vote. An envelope has a version byte, a header, the body and a checksum.
 //!
 //! This is the only file that uses bincode. That crate is unmaintained, so it encodes only the header and is never used on the network.
 //! The body is protobuf, and the golden test below fixes the envelope's bytes.
@@ -9,7 +9,7 @@ use bincode::config::{Configuration, Fixint, LittleEndian, NoLimit};
 /// The first byte of every envelope. A new layout must take the next number, and the program must still read this one.
 const VERSION: u8 = 1;
 
-/// Bytes of the checksum after the envelope.
+/// Bytes of the checksum at the end of the envelope.
 const CHECKSUM_BYTES: usize = 4;
 
 const BINCODE: Configuration<LittleEndian, Fixint, NoLimit> =
@@ -43,13 +43,15 @@ struct Header<'a> {
 /// A decoded value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Record<'a> {
+    /// The checksum of the previous log entry, or 0 if there is none.
     pub chain: u32,
     /// This value's own checksum, which the next entry stores as its `chain`.
     pub checksum: u32,
     pub body: &'a [u8],
 }
 
-/// Wraps `body` in an envelope. Returns the envelope, and separately the checksum at its end.
+/// Wraps `body` in an envelope. Returns the envelope, and separately the checksum at its end. `place` and `chain` are
+/// described at `Header`.
 pub fn seal(place: u64, chain: u32, body: &[u8]) -> (Vec<u8>, u32) {
     let mut bytes = Vec::with_capacity(body.len() + 32);
     bytes.push(VERSION);
@@ -78,9 +80,10 @@ pub fn open(place: u64, bytes: &[u8]) -> Result<Record<'_>, CodecError> {
     if *version != VERSION {
         return Err(CodecError::UnknownVersion(*version));
     }
-    let (header, read): (Header<'_>, usize) =
+    let (header, bytes_read): (Header<'_>, usize) =
         bincode::borrow_decode_from_slice(header, BINCODE).map_err(|_| CodecError::Malformed)?;
-    if read + 1 != sealed.len() {
+    // The 1 is the version byte.
+    if bytes_read + 1 != sealed.len() {
         return Err(CodecError::Malformed);
     }
     if header.place != place {

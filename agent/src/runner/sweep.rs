@@ -1,6 +1,9 @@
 //! Finds and kills the remaining processes of a runner whose shim is dead. A *shim* is the process that owns one runner's terminal and
 //! outlives the agent. A *leaf* is the runner's own cgroup, if it has one. A process is identified by its pid together with its start
 //! time in clock ticks since boot.
+//!
+//! An [`Identity`] is what the shim has recorded on disk. Its `start_ticks` is the shim's start time, and its `child` is the pid of the
+//! runner's command. Its `incarnation` and `index` form the *epoch*, which identifies this start of the runner.
 
 use std::fs;
 use std::time::Duration;
@@ -17,16 +20,16 @@ pub(super) const PAUSE: Duration = Duration::from_millis(20);
 /// The rounds of SIGKILL, five seconds in total, after which surviving processes are reported as unkillable.
 const SWEEPS_MAX: u32 = 250;
 
-/// Older shims did not record the start time of their command. Since a shim forks the command immediately, a process with that pid that
-/// started more than this after the shim is another process: 30 seconds, in ticks of 10 ms.
+/// 30 seconds, in ticks of 10 ms. Older shims did not record the start time of their command, but a shim forks its command immediately.
+/// So a process that has the command's pid and started more than this after the shim is another process.
 const FORK_TICKS_MAX: u64 = 3000;
 
 /// Signals one process, never another that reused its pid. False when it has exited.
 pub(super) fn signal_process(pid: i32, start_ticks: u64, signal: Signal) -> bool {
-    let Some(number) = Pid::from_raw(pid) else { return false };
-    let Ok(handle) = pidfd_open(number, PidfdFlags::empty()) else { return false };
+    let Some(process) = Pid::from_raw(pid) else { return false };
+    let Ok(pidfd) = pidfd_open(process, PidfdFlags::empty()) else { return false };
     // The pidfd pins the process, so the pid cannot be reused between this check and the signal.
-    is_alive(pid, start_ticks) && pidfd_send_signal(handle, signal).is_ok()
+    is_alive(pid, start_ticks) && pidfd_send_signal(pidfd, signal).is_ok()
 }
 
 /// Whether exactly this process is alive; a stopped one counts.
@@ -34,7 +37,7 @@ pub(super) fn is_alive(pid: i32, start_ticks: u64) -> bool {
     Stat::read(pid).is_some_and(|stat| stat.start_ticks == start_ticks && stat.alive())
 }
 
-/// Kills the runner's processes repeatedly until none is found; returns those that cannot be killed.
+/// Kills the runner's processes repeatedly until none is found; returns a description of each one that cannot be killed.
 pub(super) async fn sweep(identity: &Identity) -> Vec<String> {
     let leaf = Leaf::open(&identity.cgroup).ok().filter(|_| !identity.cgroup.as_os_str().is_empty());
     for _ in 0..SWEEPS_MAX {
@@ -84,13 +87,14 @@ fn remaining_processes(identity: &Identity, leaf: Option<&Leaf>) -> Vec<i32> {
 }
 
 /// Whether the command's pid still refers to the command. A later process may have reused it, with a session of its own.
-fn is_same_command(identity: &Identity, leader: Option<&Stat>) -> bool {
-    leader.is_some_and(|leader| match identity.child_ticks {
+/// `process` is the one that has this pid now.
+fn is_same_command(identity: &Identity, process: Option<&Stat>) -> bool {
+    process.is_some_and(|process| match identity.child_ticks {
         0 => {
             let from = identity.start_ticks;
-            (from..=from.saturating_add(FORK_TICKS_MAX)).contains(&leader.start_ticks)
+            (from..=from.saturating_add(FORK_TICKS_MAX)).contains(&process.start_ticks)
         }
-        ticks => leader.start_ticks == ticks,
+        ticks => process.start_ticks == ticks,
     })
 }
 

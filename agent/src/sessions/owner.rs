@@ -1,9 +1,12 @@
-//! All of the agent's operations on files that a runner can change. Each operation is called a job. If the runner is isolated under
+//! The host agent's operations on files that a runner can change. Each operation is called a job. If the runner is isolated under
 //! its own Unix account, a [`worker`](super::worker) process performs the job under that account; otherwise this process does.
 //! Everything here blocks.
 //!
 //! Several jobs concern checkpoints, the snapshots of a session's work tree. A vault is the local repository that holds their
 //! objects, and a pack is a file of such objects for the store on the nodes.
+//!
+//! Other jobs concern the agent program, such as Claude Code, that the runner runs. In those jobs, `kind` says which program it is
+//! and `dir` is the directory with the program's own files.
 
 use std::fs::{self, File};
 use std::io;
@@ -27,7 +30,8 @@ use crate::account::Account;
 /// The timeouts for a job on a few files, and for a job on a whole tree, for which git may need two hours.
 const SHORT_TIMEOUT: Duration = Duration::from_mins(1);
 const LONG_TIMEOUT: Duration = Duration::from_hours(3);
-const OPEN: &str = "open";
+/// The name of the job that opens a file. It is not listed in `jobs!`, because its result is a file descriptor.
+const OPEN_JOB: &str = "open";
 
 /// Performs jobs as the owner of the files: a Unix account, or by default the agent itself.
 #[derive(Debug, Clone, Default)]
@@ -36,11 +40,11 @@ pub(super) struct Owner(Option<Arc<Workers>>);
 /// For each listed function, generates a method of [`Owner`] that runs it as the files' owner. Also generates [`perform`], with
 /// which a worker runs a job by its name.
 macro_rules! jobs {
-    ($($limit:ident $name:ident($($argument:ident: $type:ty),+) -> $outcome:ty;)*) => {
+    ($($timeout:ident $name:ident($($argument:ident: $type:ty),+) -> $outcome:ty;)*) => {
         impl Owner {
             $(pub(super) fn $name(&self, $($argument: $type),+) -> Result<$outcome, Error> {
                 let Some(workers) = &self.0 else { return $name($($argument),+) };
-                Ok(from_value(workers.call(stringify!($name), to_value(($($argument,)+))?, $limit)?.0)?)
+                Ok(from_value(workers.call(stringify!($name), to_value(($($argument,)+))?, $timeout)?.0)?)
             })*
         }
 
@@ -50,7 +54,7 @@ macro_rules! jobs {
                     let ($($argument,)+) = from_value(arguments)?;
                     Ok((to_value($name($($argument),+)?)?, None))
                 })*
-                OPEN => {
+                OPEN_JOB => {
                     let (path, access): (PathBuf, _) = from_value(arguments)?;
                     Ok((Value::Null, Some(open(&path, access)?)))
                 }
@@ -98,7 +102,7 @@ impl Owner {
     /// Opens a regular file with the owner's permissions.
     pub(super) fn open(&self, path: &Path, access: Access) -> io::Result<File> {
         let Some(workers) = &self.0 else { return open(path, access) };
-        let (_, file) = workers.call(OPEN, to_value((path, access))?, SHORT_TIMEOUT)?;
+        let (_, file) = workers.call(OPEN_JOB, to_value((path, access))?, SHORT_TIMEOUT)?;
         file.ok_or_else(|| io::Error::other("the agent has too many open files"))
     }
 }
@@ -131,7 +135,9 @@ pub(super) struct CheckpointSource {
 pub(super) struct RestoreTarget {
     pub(super) vault: PathBuf,
     pub(super) tree: PathBuf,
+    /// The session's directory for the agent program's own files.
     pub(super) agent: PathBuf,
+    /// The new git branch on which the restored tree is put, if any.
     pub(super) branch: Option<String>,
 }
 
@@ -156,6 +162,7 @@ fn status(kind: Kind, dir: PathBuf) -> Result<Status, Error> {
     Ok(kind.status(&dir))
 }
 
+/// Lists the questions that the program has put to a person. `known` holds the keys of those that the caller has already read.
 fn questions(kind: Kind, dir: PathBuf, known: Vec<String>) -> Result<Vec<QuestionState>, Error> {
     Ok(questions::list(kind, &dir, &known))
 }
@@ -169,6 +176,7 @@ fn forget_question(dir: PathBuf, key: String) -> Result<(), Error> {
     Ok(())
 }
 
+/// Creates a question for a dialog that the program shows only on its terminal.
 fn post_terminal_question(dir: PathBuf, what: String) -> Result<(), Error> {
     questions::post_terminal_question(&dir, &what).map_err(|error| Error::Failed(error.to_string()))
 }
@@ -186,12 +194,14 @@ fn clear_conversation(kind: Kind, dir: PathBuf) -> Result<(), Error> {
     Ok(kind.transcripts(&dir).iter().try_for_each(|name| fs::remove_file(dir.join(name)))?)
 }
 
+/// Unpacks the person's own settings for the program into `dir`.
 fn install_home(content: Vec<u8>, dir: PathBuf) -> Result<(), Error> {
     Home::from_bytes(&content)
         .and_then(|home| home.install(&dir))
         .map_err(|error| Error::Failed(error.to_string()))
 }
 
+/// Reads the section `workspace` of the project's configuration file in `tree`.
 fn settings(tree: PathBuf) -> Result<Settings, Error> {
     Ok(Settings::read(&tree)?)
 }
@@ -225,10 +235,12 @@ fn remove_tree(tree: PathBuf) -> Result<(), Error> {
     Ok(leftovers.map(|entry| entry.path()).chain([tree]).try_for_each(|dir| session_dir::remove(&dir))?)
 }
 
+/// Makes `tree` a clone of `source` on a new branch.
 fn worktree(source: PathBuf, tree: PathBuf, branch: String) -> Result<(), Error> {
     Ok(stratavore_checkpoint::worktree(&source, &tree, &branch)?)
 }
 
+/// Takes a checkpoint, or returns `None` if nothing has changed since the last one.
 fn take(
     checkpoint_source: CheckpointSource,
     histories: Vec<History>,
@@ -242,6 +254,7 @@ fn take(
     Ok(Vault::open(vault)?.take(&take, &|step| status_writer.step(step))?)
 }
 
+/// The packs that the checkpoint needs and that the vault does not have yet.
 fn missing(vault: PathBuf, checkpoint: Checkpoint) -> Result<Vec<Pack>, Error> {
     Ok(Vault::open(&vault)?.missing(&checkpoint))
 }
@@ -257,10 +270,12 @@ fn restore(
     Ok(branch.map_or(Ok(()), |branch| stratavore_checkpoint::branch(&tree, &branch))?)
 }
 
+/// Changes the files in `tree` from the checkpoint `present` to the checkpoint `to`.
 fn rewind(vault: PathBuf, to: Checkpoint, present: Checkpoint, tree: PathBuf) -> Result<(), Error> {
     Ok(Vault::open(&vault)?.rewind(&to, &present, &tree)?)
 }
 
+/// Drops the locally created objects that neither checkpoint in `keep` needs.
 fn prune(vault: PathBuf, keep: [Checkpoint; 2]) -> Result<(), Error> {
     Ok(Vault::open(&vault)?.prune(&keep.each_ref())?)
 }

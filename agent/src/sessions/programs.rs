@@ -1,4 +1,4 @@
-//! Finds out which agent programs and other tools this host has, and in which versions. The agent reports them to the cluster as
+//! Finds out which coding-agent programs and other tools this host has, and in which versions. They are reported to the cluster as
 //! features (strings such as `program:claude=2.1.353`), so that runners are placed only on hosts that have what they need.
 
 use std::collections::BTreeMap;
@@ -22,18 +22,20 @@ const OUTPUT_BYTES_MAX: u64 = 4096;
 struct Executable {
     path: PathBuf,
     inode: u64,
-    changed: (i64, i64),
+    /// The time of the last change to the inode, in seconds and nanoseconds.
+    ctime: (i64, i64),
 }
 
 fn find(program: &str) -> Option<Executable> {
     std::env::split_paths(&search_path()).find_map(|dir| {
         let path = dir.join(program);
         let meta = path.metadata().ok().filter(|meta| meta.is_file() && meta.mode() & 0o111 != 0)?;
-        Some(Executable { path, inode: meta.ino(), changed: (meta.ctime(), meta.ctime_nsec()) })
+        Some(Executable { path, inode: meta.ino(), ctime: (meta.ctime(), meta.ctime_nsec()) })
     })
 }
 
-/// The features that sessions need, without versions. This runs no program.
+/// The features that sessions need: what this agent supports, and the installed coding-agent programs without their versions. This
+/// runs no program.
 pub(crate) fn features() -> Vec<String> {
     let installed = stratavore_adapter::PROGRAMS.iter().filter(|program| find(program).is_some());
     ["sessions", "project-file"]
@@ -46,12 +48,13 @@ pub(crate) fn features() -> Vec<String> {
 /// Caches versions, so that each executable is run with `--version` only once.
 #[derive(Debug, Default)]
 pub(super) struct Programs {
+    /// By program name: the executable that was run, and the version that it printed.
     versions: BTreeMap<String, (Executable, Option<String>)>,
 }
 
 impl Programs {
-    /// Returns [`features`], plus the installed ones of the `configured` programs (separated by commas or spaces) with their
-    /// versions.
+    /// Returns [`features`], plus the name and version of each `configured` program that is installed. `configured` is a list of
+    /// names, separated by commas or spaces.
     pub(super) async fn features(&mut self, configured: &str) -> Vec<String> {
         let configured: Vec<_> =
             configured.split([',', ' ']).filter(|name| !name.is_empty()).map(str::to_owned).collect();

@@ -1,8 +1,8 @@
-//! Connects the questions of agent programs with the cluster's inbox, the list of everything that waits for a person. For each
-//! running session it sends new questions to the cluster and brings the answers back. It then sends a receipt, which says whether
-//! that answer or one given at the terminal took effect (rule S7 in docs/protocol.md).
+//! Connects the questions of agent programs, such as Claude Code, with the cluster's inbox. The inbox lists everything that waits
+//! for a person. For each running session, this module sends new questions to the cluster and brings the answers back. It then sends
+//! a receipt, which says whether the cluster's answer or one given at the terminal took effect (rule S7 in docs/protocol.md).
 //!
-//! All essential state is in the program's files and in the cluster, so a restarted agent simply resends everything. A question has
+//! All essential state is in the program's files and in the cluster, so a restarted host agent resends everything. A question has
 //! a key in the program's files and an id in the cluster.
 
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ use tracing::warn;
 use super::journal::redact;
 use super::{Error, Owner, SessionRun, Sessions, blocking, locked};
 
-/// How often the files are checked without a wakeup: while a question is open, and otherwise.
+/// How often the files are checked without a wakeup: `POLL_INTERVAL` while a question is open, and `IDLE_POLL_INTERVAL` otherwise.
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// The shortest time between two checks, so that a flood of wakeups costs little.
@@ -29,7 +29,7 @@ const POLL_INTERVAL_MIN: Duration = Duration::from_millis(5);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The delay after an error, such as the cluster's refusal of a question.
 const ERROR_DELAY: Duration = Duration::from_secs(10);
-/// If a program waits this long without having posted a question, it shows a dialog that triggers no hook.
+/// If a program waits this long without having posted a question, it is showing a dialog that none of its hooks reports.
 const DIALOG_DELAY: Duration = Duration::from_secs(10);
 /// How long the last receipts may take after the program has ended.
 const LAST_RECEIPTS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -64,24 +64,25 @@ impl Inbox {
 /// Waits for the answers to all questions of this host in a single call, because a host may have only a few calls open at a time.
 /// It runs as long as the agent does.
 pub(super) async fn receive_answers(sessions: Arc<Sessions>) {
+    // The gateway makes calls to the node. These calls concern no single session, so it gets an empty session id and epoch 0.
     let (inbox, gateway, mut link) = (&sessions.inbox, sessions.gateway("", 0), sessions.link.subscribe());
     loop {
-        let words: Vec<_> = locked(&inbox.waiting)
+        let ids: Vec<_> = locked(&inbox.waiting)
             .iter()
-            .filter(|(_, it)| it.update.is_none())
+            .filter(|(_, question)| question.update.is_none())
             .map(|(id, _)| id.clone())
             .collect();
-        let has_any = !words.is_empty();
+        let has_any = !ids.is_empty();
         let answer = tokio::select! {
-            answer = Box::pin(gateway.call_once(Call::AwaitAnswers(Words { words }))), if has_any => answer,
+            answer = Box::pin(gateway.call_once(Call::AwaitAnswers(Words { words: ids }))), if has_any => answer,
             () = inbox.question_added.notified() => continue,
             _ = link.changed() => continue,
         };
-        let all = answer.map(|answer| answer.questions).unwrap_or_default();
-        if all.is_empty() {
+        let updates = answer.map(|answer| answer.questions).unwrap_or_default();
+        if updates.is_empty() {
             tokio::time::sleep(RETRY_DELAY).await;
         }
-        for update in all {
+        for update in updates {
             if let Some(waiting) = locked(&inbox.waiting).get_mut(&update.id) {
                 waiting.update = Some(update);
                 waiting.wake.notify_one();
@@ -103,10 +104,12 @@ pub(super) async fn forward(session_run: &Arc<SessionRun>, ended: &CancellationT
     forwarder.known.values().for_each(|known| drop(waiting.remove(&known.id)));
 }
 
+/// Forwards the questions of one session.
 struct Forwarder<'a> {
     session_run: &'a Arc<SessionRun>,
     /// The questions that the cluster knows, by key.
     known: BTreeMap<String, SentQuestion>,
+    /// Notified when an answer has arrived, or when this forwarder has posted a question itself.
     wake: Arc<Notify>,
     /// Since when the program has been waiting without a question.
     dialog_since: Option<Instant>,
@@ -114,11 +117,13 @@ struct Forwarder<'a> {
 
 struct SentQuestion {
     id: String,
+    /// Whether the cluster's update has been handled: the answer is written to the program's files, or the question is closed.
     is_delivered: bool,
 }
 
 impl Forwarder<'_> {
     async fn run(&mut self) {
+        // The socket on which the program's side signals that its files have changed.
         let wakeup = wakeup::of_agent(&self.session_run.plan.start.dir)
             .and_then(|wakeup| UnixDatagram::from_std(wakeup).ok());
         let woken = async || match &wakeup {
@@ -155,14 +160,14 @@ impl Forwarder<'_> {
 
     /// Writes the answers that have arrived to the program's files.
     async fn deliver(&mut self) -> Result<(), Error> {
-        let update: Vec<_> = {
+        let updates: Vec<_> = {
             let waiting = locked(&self.session_run.sessions.inbox.waiting);
             let awaited = self.known.iter().filter(|(_, known)| !known.is_delivered);
             awaited
                 .filter_map(|(key, known)| Some((key.clone(), waiting.get(&known.id)?.update.clone()?)))
                 .collect()
         };
-        for (key, update) in update {
+        for (key, update) in updates {
             if update.state.is_empty() {
                 // The node does not know the question, because it lags or the cluster was restored from a backup. The next check of
                 // the files sends the question again.
@@ -170,6 +175,7 @@ impl Forwarder<'_> {
                 tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             } else if update.state == "sent" {
+                // A person has answered in the inbox, and the cluster now waits for the receipt.
                 let (key, answer) =
                     (key.clone(), Answer { choice: update.choice.map(|at| at as usize), text: update.text });
                 self.with_files(move |owner, dir| owner.deliver_answer(dir, key, answer)).await?;
@@ -183,9 +189,10 @@ impl Forwarder<'_> {
     async fn forward_changes(&mut self) -> Result<(), Error> {
         let (kind, keys) = (self.session_run.plan.start.kind, Vec::from_iter(self.known.keys().cloned()));
         let known = keys.clone();
-        let mut all = self.with_files(move |owner, dir| owner.questions(kind, dir, known)).await?;
-        let gone: Vec<_> = keys.into_iter().filter(|key| all.iter().all(|found| found.key != *key)).collect();
-        all.extend(gone.into_iter().map(|key| QuestionState {
+        let mut states = self.with_files(move |owner, dir| owner.questions(kind, dir, known)).await?;
+        let gone: Vec<_> =
+            keys.into_iter().filter(|key| states.iter().all(|state| state.key != *key)).collect();
+        states.extend(gone.into_iter().map(|key| QuestionState {
             key,
             question: None,
             receipt: Some(Receipt::Withdrawn),
@@ -193,8 +200,9 @@ impl Forwarder<'_> {
         // This is checked after the files were read. A program that is being stopped drops its questions, which must not count as
         // withdrawn or answered: the cluster closes them when the run ends.
         let is_running = self.session_run.is_running();
-        let mut outcome = self.detect_dialog(is_running && all.is_empty()).await;
-        for QuestionState { key, question, receipt } in all {
+        let mut outcome = self.detect_dialog(is_running && states.is_empty()).await;
+        for QuestionState { key, question, receipt } in states {
+            // Whether the receipt proves a real answer, so that it cannot be a side effect of stopping the program.
             let is_certain = |receipt: &Receipt| match receipt {
                 Receipt::Taken => true,
                 Receipt::Terminal { choice, text } => !choice.is_empty() || !text.is_empty(),
@@ -244,6 +252,7 @@ impl Forwarder<'_> {
             choices: question.choices.iter().take(CHOICES_MAX).map(|label| self.shorten(label)).collect(),
             hidden: question.hidden,
         };
+        // The node replies with a list of strings that holds the question's id.
         let id = Box::pin(self.session_run.gateway.call_with_retry(Call::Question(asked)))
             .await?
             .words

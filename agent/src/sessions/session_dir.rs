@@ -8,6 +8,8 @@
 //!             vault/             the objects of checkpoints  stays/EPOCH.journal  the journal, also of runs on other hosts
 //! ```
 //!
+//! On disk a run is called a stay. The program is the coding agent, such as Claude Code; "the agent" alone is this host's daemon.
+//!
 //! A runner that is isolated under its own Unix account cannot enter the agent's data directory. The directories of the left column
 //! are then among that account's files, and only an [`Owner`] accesses them. The `.said` file and a copy of the plan are put where
 //! that account can read them.
@@ -49,9 +51,11 @@ pub(super) struct RunPlan {
     pub(super) workspace: i32,
     /// The name under which the store on the nodes has the user's settings for the agent program. Empty if there are none.
     pub(super) home: String,
+    /// The first of the network ports that are reserved for the session.
     pub(super) port: u16,
     /// How to start the program. It is complete once `ready` is set.
     pub(super) start: Start,
+    /// Whose session it is. Empty until a node has said so during the preparation.
     pub(super) person: String,
     /// The account that its runner runs under. Each run of a session may have a different one.
     #[serde(default)]
@@ -89,7 +93,7 @@ impl RunPlan {
         let kind = Kind::parse(&spec.agent).unwrap_or(Kind::Command);
         let start = Start {
             kind,
-            mode: if spec.chat { Mode::Chat } else { kind.mode(&request.command, false, request.tty) },
+            mode: if spec.chat { Mode::Chat } else { kind.mode(&request.command, spec.chat, request.tty) },
             command: request.command.clone(),
             session: spec.id.clone(),
             own_id: None,
@@ -163,21 +167,21 @@ impl SessionDir {
         }
     }
 
-    /// The accounts that its session runs have used.
+    /// The Unix accounts that the runs of this session have used.
     fn accounts(&self) -> Vec<Account> {
         let mut accounts: Vec<_> = self.plans().into_iter().filter_map(|plan| plan.account).collect();
         accounts.dedup();
         accounts
     }
 
-    /// Removes the files that its session runs keep under accounts. Blocks.
+    /// Removes the files that the runs of this session keep under Unix accounts. Blocks.
     pub(super) fn remove_from_accounts(&self) -> Result<(), Error> {
         self.accounts()
             .iter()
             .try_for_each(|account| Owner::of(Some(account)).remove(account.session(&self.session)))
     }
 
-    /// Removes the copies of its plans.
+    /// Removes the copies of the plans that were made for isolated runners.
     pub(super) fn unpublish(&self) -> std::io::Result<()> {
         self.accounts().iter().try_for_each(|account| remove(&account.messages_dir(&self.session)))
     }
@@ -200,6 +204,7 @@ impl SessionDir {
         self.work().join("vault")
     }
 
+    /// The path of a run's plan.
     pub(super) fn plan(&self, epoch: u64) -> PathBuf {
         self.root.join(format!("stays/{epoch}.json"))
     }
@@ -218,7 +223,7 @@ impl SessionDir {
         let paths =
             fs::read_dir(self.root.join("stays")).into_iter().flatten().flatten().map(|entry| entry.path());
         let mut plans: Vec<_> = paths
-            .filter(|path| path.extension().is_some_and(|end| end == "json"))
+            .filter(|path| path.extension().is_some_and(|extension| extension == "json"))
             .filter_map(|path| read(&path))
             .collect();
         // The agent's data directory may have been moved since a plan was written, so the path of the work tree is corrected.
@@ -233,6 +238,7 @@ impl SessionDir {
         plans
     }
 
+    /// Writes the plan and, for an isolated runner, the copy that its account can read.
     pub(super) async fn save(&self, plan: &RunPlan) -> Result<(), Error> {
         let (path, content) = (self.plan(plan.epoch), serde_json::to_vec(plan)?);
         let copy = plan
@@ -248,9 +254,10 @@ impl SessionDir {
 }
 
 /// Writes the copy of a plan for an isolated runner, and creates its progress file. The account owns both files, because a process
-/// under that account writes progress too. It cannot write to the directory, so it cannot replace them with symlinks.
+/// under that account writes progress too. The account cannot write to the directory, so it cannot replace them with symlinks.
 fn publish(path: &Path, plan: &[u8], uid: u32) -> std::io::Result<()> {
-    account::create_owned_dir(&path.with_file_name(""), (0, uid), 0o750)?;
+    let (root_user, account_group) = (0, uid);
+    account::create_owned_dir(&path.with_file_name(""), (root_user, account_group), 0o750)?;
     let open = |path: &Path| {
         let file = fs::File::options().create(true).append(true).mode(0o600).open(path)?;
         fchown(&file, Some(uid), Some(uid)).map(|()| file)

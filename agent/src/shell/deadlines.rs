@@ -1,5 +1,5 @@
 //! Delivers deadlines to shims. A *shim* is the process that owns one runner's terminal and outlives the agent. It kills the runner at
-//! its deadline unless it gets a later one.
+//! the deadline, unless it has received a later one by then. A shim's *lease* is its deadline together with its policy for lost contact.
 //!
 //! Only the newest deadline of each runner is kept, and each runner has at most one request in flight, so an older request can never
 //! arrive after a newer one.
@@ -17,10 +17,11 @@ use crate::runner::ClientError;
 use crate::shim::wire;
 use crate::supervisor::{Deadline, DisconnectPolicy, RunnerEvent, ShimLease};
 
-/// A deadline to send to a shim. The shim accepts one that is earlier than its current one only with `lower`.
+/// A deadline to send to a shim.
 #[derive(Debug, Clone, Copy)]
 pub struct WantedDeadline {
     pub deadline: Deadline,
+    /// Whether the shim must accept the deadline even if it is earlier than the current one.
     pub lower: bool,
 }
 
@@ -62,12 +63,13 @@ impl Deadlines {
     }
 }
 
-/// The delivery task: sends queued deadlines until there is none left, and reports each answer to the supervisor.
+/// The delivery task: sends queued deadlines until there is none left, and reports each answer to the supervisor, the part of
+/// the agent that decides what to do with runners.
 pub(super) async fn deliver(context: Arc<Context>, key: RunnerKey) {
     while let Some(next) = context.deadlines.next(&key) {
         let Some(client) = context.registry.client(&key) else { continue };
         let answer = client.set_lease(next.deadline.to_wire(), next.lower).await;
-        let leased = match answer {
+        let reported_lease = match answer {
             Ok(lease) => Some(shim_lease(Some(lease))),
             // The task that watches this runner reports that the shim is gone.
             Err(ClientError::Gone) => None,
@@ -76,7 +78,7 @@ pub(super) async fn deliver(context: Arc<Context>, key: RunnerKey) {
                 None
             }
         };
-        context.send_event(&key, RunnerEvent::LeaseReported(leased)).await;
+        context.send_event(&key, RunnerEvent::LeaseReported(reported_lease)).await;
     }
 }
 

@@ -1,6 +1,9 @@
 //! The tasks that talk to one runner's shim: they start it or reconnect to it, relay its reports to the supervisor, stop it, and let it
 //! exit. A *shim* is the process that owns one runner's terminal and outlives the agent. The [`Registry`] holds the connections to all
 //! reachable shims.
+//!
+//! The supervisor is the part of the agent that decides which runners to start and stop. A shim's *lease* is the deadline at which it
+//! kills its runner, together with its policy for lost contact with the cluster.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -67,7 +70,9 @@ pub(super) struct Context {
     pub(super) launcher: Launcher,
     pub(super) registry: Arc<Registry>,
     pub(super) sessions: Arc<Sessions>,
+    /// The queue of events for the supervisor.
     pub(super) inputs: mpsc::Sender<Input>,
+    /// The new deadlines that have yet to be sent to shims.
     pub(super) deadlines: Deadlines,
     pub(super) stops: PendingStops,
 }
@@ -102,6 +107,7 @@ pub(super) async fn start(
         epoch: key.epoch().into(),
         start,
         kill_grace,
+        // The fence is the means by which all of the runner's processes can be killed, such as a cgroup.
         fence: FencePreference::Auto,
         lease,
         uid,
@@ -116,7 +122,7 @@ pub(super) async fn start(
             relay_reports(context, key, client).await;
         }
         Err(StartError::Failed(report)) => context.send_event(&key, RunnerEvent::Observed(*report)).await,
-        // The command may be running, so the directory must be read.
+        // The command may be running nevertheless. `readopt` finds that out from the runner's directory.
         Err(StartError::Exists | StartError::Timeout | StartError::Connect(_)) => readopt(context, key).await,
         Err(error) => context.send_event(&key, RunnerEvent::StartDeferred { cause: cause_of(&error) }).await,
     }
@@ -138,7 +144,7 @@ fn cause_of(error: &StartError) -> String {
     }
 }
 
-/// Relays every change of a running shim that is in the registry.
+/// Relays every report of a shim to the supervisor, until the runner has ended. The shim must be in the registry.
 pub(super) async fn relay_reports(context: Arc<Context>, key: RunnerKey, client: Client) {
     let mut watch = client.watch();
     let lease = deadlines::shim_lease(client.lease());
@@ -171,8 +177,8 @@ pub(super) async fn relay_reports(context: Arc<Context>, key: RunnerKey, client:
 /// elsewhere.
 async fn store_exit_record(context: &Context, key: &RunnerKey, ended: v1::Observation) {
     let dir = context.registry.dir().runner(key);
-    let settled = tokio::task::spawn_blocking(move || runner::store_exit_record(&dir, &ended)).await;
-    if let Ok(Err(error)) = settled {
+    let stored = tokio::task::spawn_blocking(move || runner::store_exit_record(&dir, &ended)).await;
+    if let Ok(Err(error)) = stored {
         warn!(runner = %key, %error, "the runner's output cannot be copied into the data directory");
     }
 }
@@ -228,7 +234,8 @@ pub(super) async fn stop(context: Arc<Context>, key: RunnerKey, force: bool, rea
             Err(ClientError::Timeout) if since.elapsed() > STOP_TIMEOUT => {
                 warn!(runner = %key, "the shim does not answer the stop request and is killed");
                 let dir = context.registry.dir().runner(&key);
-                if context.launcher.signal_shim(&dir, true).is_ok_and(|was_running| was_running) {
+                let kill = true;
+                if context.launcher.signal_shim(&dir, kill).is_ok_and(|was_running| was_running) {
                     return;
                 }
             }
@@ -240,8 +247,8 @@ pub(super) async fn stop(context: Arc<Context>, key: RunnerKey, force: bool, rea
     }
 }
 
-/// Lets the shim exit after the cluster has acknowledged the runner's end. The directory is marked as acknowledged only afterwards,
-/// because a marked directory is never checked for a shim again.
+/// Lets the shim exit after the cluster has acknowledged the runner's end. The runner's directory is marked as acknowledged only after
+/// the shim has exited, because a marked directory is never checked for a shim again.
 pub(super) async fn dismiss_shim(context: Arc<Context>, key: RunnerKey) {
     let client = match context.registry.remove(&key) {
         Some(client) => Some(client),

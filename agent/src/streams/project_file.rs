@@ -1,4 +1,5 @@
-//! Reads `.stratavore.yaml` from a directory of this host. A node asks for it while it handles a launch, before it commits the launch.
+//! Reads `.stratavore.yaml` from a directory of this host. The file holds a project's settings, such as its quotas. A node asks for
+//! the file before it commits a launch.
 
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
@@ -41,10 +42,10 @@ fn read(directory: &Path, private: &[PathBuf]) -> v1::ProjectFileReply {
     let reply = v1::ProjectFileReply { has_directory: true, ..Default::default() };
     match ProjectFile::read(directory) {
         Err(error) => v1::ProjectFileReply { error, ..reply },
-        Ok(read) => {
+        Ok(parsed) => {
             let [max_runners, max_cpu_milli, max_memory_bytes, max_tokens_per_day] =
-                Quota::ALL.map(|quota| read.quota(quota));
-            let ProjectFile { description, model, max_tokens, warnings, .. } = read;
+                Quota::ALL.map(|quota| parsed.quota(quota));
+            let ProjectFile { description, model, max_tokens, warnings, .. } = parsed;
             let file = v1::ProjectFile {
                 max_runners,
                 max_cpu_milli,

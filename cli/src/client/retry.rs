@@ -22,10 +22,10 @@ pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const RESUME_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A read is retried for this long when no node replies: the restart of a one-node cluster takes less.
-const READ_WAIT_LIMIT: Duration = Duration::from_secs(1);
+const UNREACHED_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A mutation is retried for this long when no node replies, because the only node of a cluster may be restarting.
-const UNREACHED_TIMEOUT: Duration = Duration::from_secs(5);
+const UNREACHED_MUTATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a call is retried while the host that it needs is disconnected, which usually lasts only until the host's agent has
 /// restarted. Time lost to other errors is not counted, because agents need time to reconnect after an election.
@@ -68,8 +68,8 @@ pub(crate) enum Decision {
     /// Retry after this pause.
     RetryAfter(Duration),
     Fail(Failure),
-    /// The request has had no effect, and was refused only because this machine's clock is wrong. The client may retry with a
-    /// request id that contains the cluster's time.
+    /// The request has had no effect. A request id contains a timestamp, and this one was refused only because this machine's clock
+    /// is wrong. The client may retry with an id that contains the cluster's time.
     RetryWithNewId {
         cluster_ms: u64,
         refusal: Failure,
@@ -83,6 +83,7 @@ pub(crate) struct Retry {
     /// What the call does. It completes the error message "cannot …".
     operation: String,
     timeout: Duration,
+    /// The pause before the next attempt.
     pause: Duration,
     /// Whether any attempt may have reached a node.
     reached: bool,
@@ -142,6 +143,7 @@ impl Retry {
                     };
                 }
                 self.reached = true;
+                // This can be true only while the host is disconnected, because every other failure has just reset `host_awaited_since`.
                 if elapsed >= self.host_awaited_since + HOST_TIMEOUT {
                     return Decision::Fail(Failure::from_status(&status, &self.operation));
                 }
@@ -157,8 +159,8 @@ impl Retry {
                 self.last_error = why;
                 match self.call {
                     // The short limits apply only if nothing was sent. Otherwise keep trying, in order to learn the outcome.
-                    Call::Read if !self.reached => READ_WAIT_LIMIT.min(self.timeout),
-                    Call::Mutation { .. } if !self.reached => UNREACHED_TIMEOUT.min(self.timeout),
+                    Call::Read if !self.reached => UNREACHED_READ_TIMEOUT.min(self.timeout),
+                    Call::Mutation { .. } if !self.reached => UNREACHED_MUTATION_TIMEOUT.min(self.timeout),
                     _ => self.timeout,
                 }
             }

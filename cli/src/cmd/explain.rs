@@ -44,15 +44,17 @@ pub(super) struct VerdictJson {
 pub(crate) async fn run(app: &App, args: RunnerArg) -> Result<ExitCode> {
     let answer = get(app, &args.runner).await?;
     match app.output() {
-        Output::Json => json::print(&Object::new("Explanation", explanation(&answer)))?,
+        Output::Json => json::print(&Object::new("Explanation", to_json(&answer)))?,
         Output::Table => view::print(&text(&answer))?,
     }
+    // The scheduler's reason for a missing program reads "has no PROGRAM on its agent's PATH".
     let program_is_missing =
         answer.hosts.iter().flat_map(|host| &host.reasons).any(|reason| reason.ends_with("PATH"));
     answer.runner.iter().filter(|_| program_is_missing).for_each(print_install_hint);
     OK
 }
 
+/// Fetches the explanation for the runner with this name or id.
 pub(super) async fn get(app: &App, runner: &str) -> Result<ExplainRunnerResponse> {
     let call = async |channel| {
         client::runners(channel).explain_runner(ExplainRunnerRequest { runner: runner.into() }).await
@@ -69,7 +71,7 @@ pub(crate) fn print_install_hint(runner: &stratavore_proto::v1::Runner) {
     }
 }
 
-fn explanation(answer: &ExplainRunnerResponse) -> ExplanationJson {
+fn to_json(answer: &ExplainRunnerResponse) -> ExplanationJson {
     ExplanationJson {
         runner: RunnerJson::from(&answer.runner.clone().unwrap_or_default()),
         summary: answer.summary.clone(),
@@ -85,6 +87,7 @@ pub(super) fn verdicts(hosts: &[HostVerdict]) -> Vec<VerdictJson> {
     hosts.iter().cloned().map(json).collect()
 }
 
+/// Formats the explanation for a terminal.
 pub(super) fn text(answer: &ExplainRunnerResponse) -> String {
     let runner = answer.runner.clone().unwrap_or_default();
     let state = view::runner::state_word(runner.state());
@@ -142,7 +145,7 @@ mod tests {
             queue_position: 2,
             advice: String::new(),
         };
-        let text = serde_json::to_string(&Object::new("Explanation", explanation(&answer))).unwrap();
+        let text = serde_json::to_string(&Object::new("Explanation", to_json(&answer))).unwrap();
         assert!(
             text.starts_with(r#"{"apiVersion":"stratavore.v1","kind":"Explanation","runner":{"id":"r","#),
             "{text}"

@@ -43,7 +43,7 @@ pub(crate) struct SetArgs {
     #[arg(allow_hyphen_values = true, add = complete::projects())]
     project: String,
     /// What is limited.
-    #[arg(ignore_case = true, value_parser = quota())]
+    #[arg(ignore_case = true, value_parser = quota_parser())]
     quota: Quota,
     /// A number of runners, cores (4, 0.5), memory (16G; a bare number is MiB) or tokens (2.5M); or `none`.
     #[arg(allow_negative_numbers = true)]
@@ -54,13 +54,13 @@ pub(crate) struct SetArgs {
 }
 
 /// Parses a quota's name, with or without its `max-` prefix.
-fn quota() -> impl TypedValueParser<Value = Quota> {
+fn quota_parser() -> impl TypedValueParser<Value = Quota> {
     let short = |quota: Quota| quota.name().trim_start_matches("max-");
     PossibleValuesParser::new(Quota::ALL.map(|it| PossibleValue::new(it.name()).alias(short(it)))).map(
         move |typed| {
             Quota::ALL
                 .into_iter()
-                .find(|it| typed.to_lowercase().ends_with(short(*it)))
+                .find(|quota| typed.to_lowercase().ends_with(short(*quota)))
                 .unwrap_or(Quota::Runners)
         },
     )
@@ -78,6 +78,7 @@ pub(crate) async fn run(app: &App, args: QuotasArgs) -> Result<ExitCode> {
             Some(args.project)
         }
     };
+    // After a change, only the changed quotas are shown. An empty name lists all projects.
     let name = changed_project.clone().filter(|name| name != GLOBAL).unwrap_or_default();
     let call = async |channel| {
         client::projects(channel).list_projects(ListProjectsRequest { read: None, name: name.clone() }).await
@@ -111,6 +112,7 @@ async fn set(app: &App, args: &SetArgs) -> Result<()> {
         return Box::pin(set_tokens(app, &operation, *request_id, scope, amount)).await;
     }
     let mut request = SetQuotaRequest { project: project.unwrap_or_default().into(), ..Default::default() };
+    // A project's runner quota has its own field in the request. All other quotas are given by name.
     if is_project_runner_quota {
         request.max_runners = amount.try_into().unwrap_or(u32::MAX);
     } else {

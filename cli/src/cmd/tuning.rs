@@ -25,14 +25,14 @@ pub(crate) struct TuningArgs {
     #[arg(long, value_name = "MODEL", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     model: Option<String>,
     /// Total tokens that each session may spend, like 500k; after that its requests fail.
-    #[arg(long, value_name = "TOKENS", value_parser = tokens)]
+    #[arg(long, value_name = "TOKENS", value_parser = parse_tokens)]
     token_limit: Option<u64>,
     /// Refused: neither Claude Code nor Codex has such an option.
     #[arg(long, value_name = "T")]
     temperature: Option<String>,
 }
 
-fn tokens(text: &str) -> std::result::Result<u64, &'static str> {
+fn parse_tokens(text: &str) -> std::result::Result<u64, &'static str> {
     amount::scaled(text, 0).filter(|tokens| *tokens > 0).ok_or("write it like 500000 or 2.5M")
 }
 
@@ -46,6 +46,7 @@ impl TuningArgs {
         })
     }
 
+    /// Whether an option was given that only a coding agent can use.
     pub(super) fn needs_agent(&self) -> bool {
         self.model.is_some() || self.token_limit.is_some()
     }
@@ -74,6 +75,7 @@ impl TuningArgs {
                 .cause("the command names a model already")
                 .next("give the command without it, behind --"));
         }
+        // The option goes directly after the program's name.
         spec.command.insert(spec.command.len().min(1), format!("--model={model}"));
         Ok(())
     }
@@ -92,7 +94,7 @@ pub(super) fn read(tree: &Path) -> Result<ProjectFile> {
 
 pub(super) fn to_proto(file: ProjectFile) -> v1::ProjectFile {
     let [max_runners, max_cpu_milli, max_memory_bytes, max_tokens_per_day] =
-        Quota::ALL.map(|it| file.quota(it));
+        Quota::ALL.map(|quota| file.quota(quota));
     let ProjectFile { description, model, max_tokens, .. } = file;
     v1::ProjectFile {
         max_runners,

@@ -70,8 +70,8 @@ const RESERVED: [&str; 36] = [
     "help",
 ];
 
-/// From this length on, a word may differ from a command by two edits instead of one. Two edits would make short words match too easily:
-/// `web` and `new`, `docs` and `down`.
+/// A word of at least this length may differ from a command of more than this length by two edits instead of one. Two edits would make
+/// short words match too easily: `web` and `new`, `docs` and `down`.
 const LONG_WORD: usize = 5;
 
 /// The kinds of hint that a clap error can carry, each with the label that we print before it.
@@ -86,9 +86,9 @@ const HINTS: [(ContextKind, &str); 6] = [
 
 /// Converts clap's error about `line` into ours. `None` for help and version, which clap prints.
 pub(crate) fn failure(error: &clap::Error, line: &[OsString]) -> Option<Failure> {
-    let part = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
-    let (argument, value) = (part(ContextKind::InvalidArg), part(ContextKind::InvalidValue));
-    let (subcommand, prior) = (part(ContextKind::InvalidSubcommand), part(ContextKind::PriorArg));
+    let detail = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
+    let (argument, value) = (detail(ContextKind::InvalidArg), detail(ContextKind::InvalidValue));
+    let (subcommand, prior) = (detail(ContextKind::InvalidSubcommand), detail(ContextKind::PriorArg));
     let mut causes: Vec<String> = error.source().map(ToString::to_string).into_iter().collect();
     let what = match error.kind() {
         ErrorKind::UnknownArgument => format!("unexpected argument '{argument}' found"),
@@ -116,7 +116,7 @@ pub(crate) fn failure(error: &clap::Error, line: &[OsString]) -> Option<Failure>
     // command.
     let misleads = |kind| kind == ContextKind::Suggested && error.get(ContextKind::SuggestedArg).is_some();
     let hints =
-        HINTS.into_iter().filter(|(kind, _)| !misleads(*kind)).map(|(kind, label)| (label, part(kind)));
+        HINTS.into_iter().filter(|(kind, _)| !misleads(*kind)).map(|(kind, label)| (label, detail(kind)));
     causes.extend(hints.filter(|(_, text)| !text.is_empty()).map(|(label, text)| format!("{label}: {text}")));
     if let Some(word) = first_word(line).filter(|word| super::grammar().find_subcommand(word).is_none()) {
         if let Some(mistyped) = mistyped_command(&word) {
@@ -146,6 +146,7 @@ pub(crate) fn failure(error: &clap::Error, line: &[OsString]) -> Option<Failure>
     Some(Failure::usage(what).cause(causes.join("; ")).next(next))
 }
 
+/// The first word that is neither an option nor an option's value: a command or a project.
 fn first_word(line: &[OsString]) -> Option<String> {
     super::grammar().ignore_errors(true).try_get_matches_from(line).ok()?.subcommand_name().map(str::to_owned)
 }

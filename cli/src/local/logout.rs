@@ -7,20 +7,20 @@ use std::process::Command;
 use super::record::Record;
 use crate::check::Check;
 
-/// Returns a warning if systemd will kill the cluster at logout.
+/// Returns a warning if systemd will kill the cluster at logout. It judges by the cgroups of the local cluster's supervisor process.
 pub(crate) fn check(record: &Record) -> Option<Check> {
     let cgroups = std::fs::read_to_string(format!("/proc/{}/cgroup", record.live_supervisor()?.pid)).ok()?;
-    let is_in = |prefix, suffix| {
+    let is_in_unit = |prefix, suffix| {
         cgroups.split(['/', '\n']).any(|unit| unit.starts_with(prefix) && unit.ends_with(suffix))
     };
-    let next = if is_in("user@", ".service") && !linger_is_enabled()? {
+    let advice = if is_in_unit("user@", ".service") && !linger_is_enabled()? {
         "loginctl enable-linger"
-    } else if is_in("session-", ".scope") && logind_kills_user_processes() {
+    } else if is_in_unit("session-", ".scope") && logind_kills_user_processes() {
         "loginctl enable-linger, and start it next time with systemd-run --user --scope stratavore up"
     } else {
         return None;
     };
-    Some(Check::warn("logout", "systemd ends the local cluster and its runners when you log out", next))
+    Some(Check::warn("logout", "systemd ends the local cluster and its runners when you log out", advice))
 }
 
 /// Whether systemd's "linger" setting is on for this user, which keeps the user's services running after logout.
@@ -35,6 +35,7 @@ fn logind_kills_user_processes() -> bool {
             .is_some_and(|value| value == "yes")
 }
 
+/// Runs a program and returns its trimmed stdout, or `None` if it fails.
 fn output(program: &str, arguments: &[&str]) -> Option<String> {
     let output =
         Command::new(program).args(arguments).output().ok().filter(|output| output.status.success())?;

@@ -59,6 +59,7 @@ impl Input {
         let fd = rustix::stdio::stdin().try_clone_to_owned()?;
         match Readable::new(fd) {
             Ok(fd) => Ok(Self::Pollable(fd)),
+            // This is how epoll refuses a regular file.
             Err(error) if error.raw_os_error() == Some(Errno::PERM.raw_os_error()) => Self::threaded(),
             Err(error) => Err(error),
         }
@@ -73,8 +74,8 @@ impl Input {
                     chunk.truncate(length);
                     chunk
                 });
-                let last = read.as_ref().map_or(true, Vec::is_empty);
-                if sender.blocking_send(read).is_err() || last {
+                let is_last = read.as_ref().map_or(true, Vec::is_empty);
+                if sender.blocking_send(read).is_err() || is_last {
                     return;
                 }
             }

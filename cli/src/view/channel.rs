@@ -10,7 +10,7 @@ use super::time;
 use crate::args::Output;
 use crate::errors::Result;
 
-fn item(channel: &NotifyChannel, new_secret: Option<&str>) -> Value {
+fn to_json(channel: &NotifyChannel, new_secret: Option<&str>) -> Value {
     let failure =
         |why: &str, since| non_empty(why).map(|why| json!({"why": why, "since": time::rfc3339(since)}));
     let mut item = json!({
@@ -21,7 +21,9 @@ fn item(channel: &NotifyChannel, new_secret: Option<&str>) -> Value {
         "state": channel.state,
         "events": channel.events,
         "projects": channel.projects,
+        // Whether the channel also reports on runners that other people have started.
         "everybody": channel.everybody,
+        // How much a message reveals: none, names or full.
         "text": channel.text,
         "min_priority": channel.min_priority,
         "quiet_hours": non_empty(&channel.quiet_hours),
@@ -40,6 +42,7 @@ fn item(channel: &NotifyChannel, new_secret: Option<&str>) -> Value {
     item
 }
 
+/// The text of the STATE column. For a failing channel it says what fails (sending, or fetching people's answers), for how long and why.
 fn state(channel: &NotifyChannel) -> String {
     let failures = [
         ("failing", &channel.failure, channel.failing_since_unix_ms),
@@ -65,14 +68,14 @@ pub(crate) fn print(
     super::list(
         output,
         "ChannelList",
-        channels.iter().map(|channel| item(channel, new_secret)).collect(),
+        channels.iter().map(|channel| to_json(channel, new_secret)).collect(),
         || {
             let headers =
                 ["NAME", "OWNER", "SERVICE", "TO", "EVENTS", "TEXT", "QUIET", "SENT", "LAST", "STATE"];
-            let wide: &[&str] =
+            let wide_only: &[&str] =
                 if show_owner { &["SERVICE", "QUIET"] } else { &["OWNER", "SERVICE", "QUIET"] };
             let mut table =
-                Table::new(&headers).wide(wide).optional_columns(&["EVENTS", "SENT", "TEXT"]).wrapping();
+                Table::new(&headers).wide(wide_only).optional_columns(&["EVENTS", "SENT", "TEXT"]).wrapping();
             for channel in channels {
                 let quiet = non_empty(format!("{} {}", channel.quiet_hours, channel.time_zone).trim());
                 let cells = [

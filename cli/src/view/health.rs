@@ -18,6 +18,7 @@ struct HealthJson {
     name: String,
     health: &'static str,
     message: String,
+    /// What the user should do about a problem.
     next: Option<String>,
     details: BTreeMap<String, String>,
 }
@@ -54,9 +55,10 @@ pub(crate) fn print(output: Output, components: &[ComponentHealth], verbose: boo
     })
 }
 
-fn table(components: &[ComponentHealth], verbose: bool, columns: Option<usize>) -> Table {
-    // Messages are wrapped instead of truncated, because the user needs the whole cause and next step.
-    let message_width = columns.unwrap_or(usize::MAX).saturating_sub("messaging  unknown  ".len());
+fn table(components: &[ComponentHealth], verbose: bool, terminal_width: Option<usize>) -> Table {
+    // Messages are wrapped instead of truncated, because the user needs the whole cause and next step. The literal is as wide
+    // as the first two columns can get.
+    let message_width = terminal_width.unwrap_or(usize::MAX).saturating_sub("messaging  unknown  ".len());
     let mut table = Table::new(&["PART", "HEALTH", "SAYS"]);
     for component in components {
         let style = match component.health() {
@@ -74,6 +76,7 @@ fn table(components: &[ComponentHealth], verbose: bool, columns: Option<usize>) 
                 .filter(|_| verbose)
                 .map(|detail| format!("{}: {}", detail.name, detail.value)),
         );
+        // Only the first line of a component shows its name and health.
         let mut first_cells = Some(((&component.name).into(), word));
         for line in texts.iter().flat_map(|text| fold(text, message_width, message_width)) {
             let (name, word) = first_cells.take().unwrap_or_else(|| ("".into(), "".into()));

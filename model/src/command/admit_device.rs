@@ -1,5 +1,6 @@
 //! The replicated command `AdmitDevice`, which a node proposes when a browser opens the one-time link from `stratavore ui --phone`. The
-//! admitted browser is called a device. Links and devices are bearers: secrets that are registered like keys, under a hash.
+//! admitted browser is called a device. A bearer is a secret that identifies whoever presents it. Links and devices are both bearers.
+//! They are stored in the table of public keys, under a hash of the secret.
 
 use std::sync::Arc;
 
@@ -17,7 +18,9 @@ use crate::tx::Tx;
 /// Consumes a link and registers the device's own secret, on behalf of the link's owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct AdmitDevice {
+    /// The hash of the link's secret.
     pub link: SpkiHash,
+    /// The hash of the device's new secret.
     pub key: SpkiHash,
 }
 
@@ -37,6 +40,7 @@ impl CommandHandler for AdmitDevice {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let (now, state) = (tx.now(), tx.state());
+        // The link must belong to the sender, and the device's secret must not be registered yet.
         let link =
             state.key(&self.link).filter(|link| link.identity == *tx.actor && state.key(&self.key).is_none());
         let found = link.and_then(|link| Some((link.clone(), link.valid_bearer(now)?.clone())));

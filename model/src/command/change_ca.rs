@@ -11,16 +11,16 @@ use crate::reply::{Rejected, Reply};
 use crate::row::Row;
 use crate::tx::Tx;
 
-/// How many former CAs are kept to certify nodes towards peers that were offline during a change. Over the limit the second oldest is
-/// dropped: the first CA always stays, because programs of the first release know no other.
+/// How many former CAs are kept. A peer that was offline during a change trusts only a former CA, so nodes need certificates from that
+/// CA too. Over the limit the second oldest is dropped: the first CA always stays, because programs of the first release know no other.
 pub const FORMER_CAS_MAX: usize = 16;
 
 /// The leader proposes this once it no longer replicates to the removed node, so that the node never sees the new key. Unused join tokens
 /// are revoked: they pin the previous CA, so the removed node could pose as the cluster and obtain a token's secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeCa {
-    /// [`ClusterRecord::ca_lost_at`] as the leader saw it. If it has changed, another node was removed meanwhile and may still receive the
-    /// log, so the command is refused.
+    /// The log index of the last removal of a node, as the leader saw it in [`ClusterRecord::ca_lost_at`]. If that field has changed,
+    /// another node was removed meanwhile and may still receive the log, so the command is refused.
     pub lost_at: u64,
     pub ca_cert_der: Vec<u8>,
     pub ca_key_der: SecretBytes,
@@ -61,7 +61,7 @@ impl CommandHandler for ChangeCa {
     }
 }
 
-/// Records that the current CA's key is known outside the cluster.
+/// Records that the current CA's key is known outside the cluster. Before cluster version 6 the CA cannot change, so nothing is recorded.
 pub(super) fn mark_ca_exposed(tx: &mut Tx<'_>) {
     let Some(cluster) = tx.state().cluster().filter(|cluster| cluster.version >= VERSION_6) else {
         return;
@@ -96,6 +96,7 @@ mod tests {
         lab.state.cluster().unwrap().ca_lost_at
     }
 
+    /// Proposes a new CA whose certificate and key consist of the byte `name`.
     fn change(lab: &mut Lab, lost_at: u64, name: u8) -> Result<Reply, Rejected> {
         let (ca_cert_der, ca_key_der) = (vec![name], SecretBytes::new(vec![name, name]));
         lab.system(Command::ChangeCa(ChangeCa { lost_at, ca_cert_der, ca_key_der }))

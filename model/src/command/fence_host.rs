@@ -1,5 +1,6 @@
-//! The replicated command `FenceHost` declares runners on a silent host dead, so that they may start elsewhere; the fence is said to cover
-//! them (rule P7 in docs/protocol.md). The leader proposes it once the host has not renewed its lease for the length of their holds.
+//! The replicated command `FenceHost` declares runners on a silent host dead, so that they may start elsewhere. The fence is said to cover
+//! them (rule P7 in docs/protocol.md). A host shows that it is alive by renewing its lease. The leader proposes the fence once the host
+//! has not done so for the length of the runners' holds.
 //!
 //! A runner's hold is how long it may keep running while its host has no contact with the leader. When its host loses contact, a `stop`
 //! runner stops and may start elsewhere, while a `keep` runner runs on and is never replaced. A shim is the process on a host that
@@ -58,10 +59,12 @@ impl FenceHost {
         let Some(host) = tx.state().host(self.host).cloned() else {
             return Err(Rejected::new(Code::HostNotFound, format!("there is no host {}", self.host), ""));
         };
+        // `fenced` is the host epoch that ended last.
         if host.host_epoch.or(host.fenced) != Some(self.host_epoch) {
             let message = format!("host {} does not hold host epoch {} any more", host.name, self.host_epoch);
             return Err(Rejected::new(Code::Fenced, message, "the leader looks again by itself"));
         }
+        // A host is `unlisted` from a recovery of the cluster until it has reported all its runners.
         if host.lease.bound != LeaseBound::Bounded || host.unlisted {
             let message = format!("shims of host {} may hold no deadline, so it cannot be fenced", host.name);
             let next = "wait for it, or declare it dead with `stratavore hosts declare-dead`";
@@ -70,6 +73,7 @@ impl FenceHost {
         Ok(host)
     }
 
+    /// Splits the listed runners into those that may be covered and those that may not. Duplicates of covered ones are dropped.
     fn partition_runners(&self, tx: &Tx<'_>) -> (Vec<Covered>, Vec<RefusedCoverage>) {
         let (mut covered, mut refused) = (Vec::new(), Vec::new());
         for named in &self.runners {
@@ -102,8 +106,8 @@ impl FenceHost {
     }
 }
 
-/// Records the covered epochs in the host's row, so that the host is not admitted again while it runs one (rule P3). Also ends the host
-/// epoch, unless an earlier fence has.
+/// Records the covered epochs in the host's row, so that the host is not admitted again while it runs one of them (rule P3). Also ends
+/// the host epoch, unless an earlier fence has.
 pub(super) fn end_host_epoch(tx: &mut Tx<'_>, mut host: HostRecord, covered: &[Covered]) {
     let id = host.id;
     host.covered.extend(covered.iter().map(|named| (named.runner, named.epoch)));
@@ -112,9 +116,9 @@ pub(super) fn end_host_epoch(tx: &mut Tx<'_>, mut host: HostRecord, covered: &[C
         host.fenced = Some(ended);
         tx.host_event(EventKind::HostFenced, &host, &ended.to_string());
     }
-    let ready = host.state == HostState::Ready;
+    let was_ready = host.state == HostState::Ready;
     tx.put_host(host);
-    if ready && let Some(host) = tx.state().host(id).cloned() {
+    if was_ready && let Some(host) = tx.state().host(id).cloned() {
         mark_unreachable(tx, host);
     }
 }
@@ -143,6 +147,7 @@ mod tests {
         (lab, a, b)
     }
 
+    /// Applies a fence, and returns the reason for each runner that it did not cover.
     fn reasons(lab: &mut Lab, host: HostId, waited_ms: u64, runners: &[RunnerId]) -> Vec<String> {
         let fence = Command::FenceHost(lab.fence_command(host, waited_ms, runners));
         match lab.system(fence).unwrap() {

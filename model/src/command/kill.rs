@@ -2,8 +2,10 @@
 //! reports that (rule P15 in docs/protocol.md).
 //!
 //! A runner is lost while the cluster cannot tell whether it runs. An ended runner is settled once it is proven that none of its processes
-//! is left. Cluster version 6 fixed bugs of the first release; until an operator raises a cluster to that version, the old behaviour stays,
-//! so that old and new nodes apply entries identically.
+//! is left. An epoch is one start of a runner.
+//!
+//! Cluster version 6 fixed bugs of the first release. Until an operator raises a cluster to that version, the old behaviour stays, so that
+//! old and new nodes apply entries identically.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +32,7 @@ pub enum Selector {
     Runners(Vec<String>),
     /// All live ones of a project.
     Project(ProjectName),
-    /// All live ones.
+    /// All live ones in the projects in which the caller is at least a developer.
     All,
 }
 
@@ -82,9 +84,9 @@ impl Kill {
         match &self.selector {
             Selector::All => {
                 let roles = Roles::of(state, tx.actor);
-                let own =
+                let permitted =
                     state.runners().filter(|runner| roles.has(UserRole::Developer, Some(&runner.project)));
-                collect_killable(state, own)
+                collect_killable(state, permitted)
             }
             Selector::Project(project) => {
                 known_project(state, project)?;
@@ -100,7 +102,7 @@ impl Kill {
                 for name in names {
                     let runner = resolve_runner(state, name)?;
                     if !is_killable(runner) {
-                        return Err(ended(runner));
+                        return Err(already_ended(runner));
                     }
                     runners.insert(runner.id, runner.clone());
                 }
@@ -113,11 +115,11 @@ impl Kill {
         if !tx.state().is_at(VERSION_6) {
             return version_5::kill(tx, runner, self.force);
         }
-        let ended = |state, reason: &str, settled| End { state, exit: None, reason: reason.into(), settled };
-        // After a restore, a host that has not reported its runners yet may be running this one. `killed_in` makes that host stop it
-        // (rule P30).
-        let unlisted = tx.state().unlisted_hosts().len() > 0;
-        let killed_in = unlisted.then(|| tx.state().incarnation()).or(runner.marks.killed_in);
+        let end_as = |state, reason: &str, settled| End { state, exit: None, reason: reason.into(), settled };
+        // After a restore, a host that has not reported its runners yet may be running this one. `killed_in` records the current
+        // incarnation (a number that each restore raises), which makes that host stop the runner (rule P30).
+        let has_unlisted_hosts = tx.state().unlisted_hosts().len() > 0;
+        let killed_in = has_unlisted_hosts.then(|| tx.state().incarnation()).or(runner.marks.killed_in);
         let killed = RunnerRecord {
             want: Want::Stop { force: self.force },
             restart_wanted: false,
@@ -129,13 +131,15 @@ impl Kill {
             // The runner was waiting for its last start's leftover processes to exit, and is now not restarted.
             tx.put_runner(RunnerRecord { retry: killed.retry.clone().map(Retry::reset_counts), ..killed });
         } else if runner.state == RunnerState::Pending {
-            end_epoch(tx, killed, ended(RunnerState::Terminated, KILLED, true));
+            let settled = true;
+            end_epoch(tx, killed, end_as(RunnerState::Terminated, KILLED, settled));
         } else if runner.lost.is_some() && self.force {
             // End the runner without proof. Its host is told to stop any remaining processes when it returns (rule P15).
-            end_epoch(tx, killed, ended(RunnerState::Failed, CLOSED_WHILE_LOST, false));
+            let settled = false;
+            end_epoch(tx, killed, end_as(RunnerState::Failed, CLOSED_WHILE_LOST, settled));
         } else {
             let runner = RunnerRecord { marks: killed.marks, ..runner };
-            if unlisted {
+            if has_unlisted_hosts {
                 // Store `killed_in` here, because `ask_to_stop` writes nothing if the runner was already stopping.
                 tx.put_runner(runner.clone());
             }
@@ -150,13 +154,13 @@ fn collect_killable<'a>(
 ) -> Result<Vec<RunnerRecord>, Rejected> {
     let max = if state.is_at(VERSION_6) { KILLED_MAX } else { usize::MAX };
     let mut runners = runners.filter(|runner| is_killable(runner));
-    let some: Vec<_> = runners.by_ref().take(max).collect();
+    let killable: Vec<_> = runners.by_ref().take(max).collect();
     if runners.next().is_some() {
         let message = format!("one request kills at most {KILLED_MAX} runners");
         let next = "kill those that wait by their ids first, as the newest `stratavore kill` does";
         return Err(Rejected::new(Code::TooMany, message, next));
     }
-    Ok(some.into_iter().cloned().collect())
+    Ok(killable.into_iter().cloned().collect())
 }
 
 /// The runner has not ended, or only waits for its last start's processes to exit before it restarts.
@@ -164,7 +168,7 @@ const fn is_killable(runner: &RunnerRecord) -> bool {
     runner.is_live() || runner.restart_wanted
 }
 
-fn ended(runner: &RunnerRecord) -> Rejected {
+fn already_ended(runner: &RunnerRecord) -> Rejected {
     let state = runner.shown_state().as_str();
     let message = format!("runner {} ({}) has ended already: it is {state}", runner.name, runner.id);
     let next = format!("see how with `stratavore describe {}`", runner.id);

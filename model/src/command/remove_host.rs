@@ -2,9 +2,12 @@
 //!
 //! When its host loses contact, a `stop` runner stops and may start elsewhere, while a `keep` runner runs on and is never replaced. A
 //! runner's hold is how long it may keep running while its host has no contact with the leader. A fence is the leader's declaration that
-//! runners on a silent host are dead, so that they may start elsewhere; it is said to cover those runners. A host epoch is the period from
-//! a host's admission until it reboots or is fenced. A forgotten host is one that joined after the backup from which the cluster was
-//! restored.
+//! runners on a silent host are dead, so that they may start elsewhere. The fence is said to cover those runners.
+//!
+//! An epoch is one start of a runner. A host epoch is the period from a host's admission until it reboots or is fenced.
+//!
+//! After the cluster was restored from a backup, a host is unlisted until it has reported all its runners. A forgotten host is one that
+//! joined after that backup was made.
 
 use serde::Serialize;
 
@@ -66,8 +69,9 @@ impl CommandHandler for RemoveHost {
             let next = "stop them first, or end them with --force";
             return Err(Rejected::new(Code::HostHasRunners, message, next).field("host"));
         }
+        let is_silent = host.state != HostState::Ready;
         for runner in runners {
-            release_from_removed_host(tx, runner, host.state != HostState::Ready);
+            release_from_removed_host(tx, runner, is_silent);
         }
         if forgotten {
             // A forgotten host has no key row. Add one to revoke, so that the host is told of its removal and stops its runners (rule P18).
@@ -88,14 +92,15 @@ impl CommandHandler for RemoveHost {
             since,
             ..host
         });
+        // If only one host is left, its runners can move nowhere and need no deadlines any more (rule P13).
         update_sole_host_lease(tx);
         Ok(Success::host(id))
     }
 }
 
-/// Handles one runner of the removed host (rule P18). If a fence can still cover it, it is marked as lost until then. Otherwise it ends
-/// now, trusting the operator that a `silent` host runs nothing. A connected host needs up to the hold to stop the runner, so a restart is
-/// delayed that long.
+/// Handles one runner of the removed host (rule P18). If a fence can still cover the runner, it is marked as lost until then.
+/// Otherwise it ends now. If the host is `silent`, the operator is trusted that nothing runs there. A connected host needs up to the hold
+/// to stop the runner, so a restart is delayed that long.
 fn release_from_removed_host(tx: &mut Tx<'_>, runner: RunnerRecord, silent: bool) {
     if !tx.state().is_at(VERSION_6) {
         return version_5::release_from_removed_host(tx, runner);
@@ -105,13 +110,14 @@ fn release_from_removed_host(tx: &mut Tx<'_>, runner: RunnerRecord, silent: bool
     if runner.is_live() && awaits_fence {
         return mark_lost(tx, runner, Lost::HostRemoved);
     }
-    let (id, live) = (runner.id, runner.is_live());
+    let (id, was_live) = (runner.id, runner.is_live());
     let hold_ms = runner.hold_ms.min(BACKOFF_MAX_MS);
     close_epoch(tx, runner, LOST_WITH_HOST);
     let queued =
-        tx.state().runner(id).filter(|runner| live && !silent && runner.state == RunnerState::Pending);
+        tx.state().runner(id).filter(|runner| was_live && !silent && runner.state == RunnerState::Pending);
     if let Some(runner) = queued.cloned() {
         let retry = runner.retry.clone().map(|retry| retry.after(tx.now(), hold_ms));
+        // A runner that is not admitted waits for its project's quota, and keeps that as its reason.
         let reason = if runner.admitted { RESTART_BACKOFF.into() } else { runner.reason.clone() };
         tx.put_runner(RunnerRecord { retry, reason, ..runner });
     }

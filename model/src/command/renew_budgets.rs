@@ -1,5 +1,6 @@
-//! The replicated command `RenewBudgets` begins a new period for budgets (rule S10 in docs/protocol.md). The entry carries the period's
-//! start and end (its window), because nodes may have different time zone data.
+//! The replicated command `RenewBudgets` begins a new period for budgets (rule S10 in docs/protocol.md). A budget limits the tokens or
+//! dollars spent in a period, such as a day. The entry carries the new period's start and end (its window), because nodes may have
+//! different time zone data.
 
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
 use crate::event::EventKind;
@@ -22,10 +23,10 @@ impl CommandHandler for RenewBudgets {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let now = tx.now();
-        let is_due = |it: &&Budget| {
-            it.period == self.period
-                && it.time_zone == self.time_zone
-                && !it.window.contains(now)
+        let is_due = |budget: &&Budget| {
+            budget.period == self.period
+                && budget.time_zone == self.time_zone
+                && !budget.window.contains(now)
                 && self.window.contains(now)
         };
         let due: Vec<_> = budgets(tx.state(), None).filter(is_due).cloned().collect();
@@ -33,7 +34,9 @@ impl CommandHandler for RenewBudgets {
             if budget.spent > 0 {
                 Budget::event(&budget.scope, tx, EventKind::BudgetRenewed, &budget.to_string());
             }
-            let fresh = Budget { window: self.window, ..budget.zeroed(tx.epoch()) };
+            // Hosts may spend granted parts of a budget without asking. Recording this log position invalidates the earlier grants.
+            let log_position = tx.epoch();
+            let fresh = Budget { window: self.window, ..budget.zeroed(log_position) };
             tx.put(Spending::Budget(fresh).into());
         }
         Ok(Success::done(Reply::Done))

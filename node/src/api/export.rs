@@ -28,6 +28,7 @@ type Item = Result<ExportStateResponse, ApiError>;
 /// The state at one index.
 struct Export {
     index: u64,
+    /// A JSON object with the fields that precede the tables, such as the cluster's id.
     head: Value,
     rows: Vec<Row>,
 }
@@ -42,11 +43,11 @@ impl Api {
         if at == 0 || at > *self.raft.applied().borrow() {
             self.raft.linearize().await?;
         }
-        let (index, found) = self.raft.read_at(Export::of);
+        let (index, content) = self.raft.read_at(Export::of);
         if at != 0 && at != index {
             return Err(other_index(at, index));
         }
-        let export = Export { index, ..found };
+        let export = Export { index, ..content };
         let (out, stream) = mpsc::channel(STREAM_QUEUE);
         let stop = self.tasks.token().clone();
         self.tasks.spawn_infallible(TaskKind::Subscription, async move {
@@ -59,6 +60,7 @@ impl Api {
     }
 }
 
+/// The error for a request for index `at` while the state is at `index`.
 fn other_index(at: u64, index: u64) -> ApiError {
     let when =
         if at > index { "not applied yet" } else { "not the newest any more, and older states are not kept" };
@@ -66,6 +68,7 @@ fn other_index(at: u64, index: u64) -> ApiError {
 }
 
 impl Export {
+    /// Copies the state. The index is left at 0 for the caller to fill in.
     fn of(state: &State) -> Self {
         let cluster = state.cluster();
         let mut head = serde_json::json!({
@@ -98,9 +101,9 @@ async fn write(export: &Export, writer: &mut ChunkWriter<'_>) -> Result<(), Disc
     }
     writer.put(",\n\"tables\":{").await?;
     let mut rows = export.rows.iter().peekable();
-    for (at, table) in Table::ALL.into_iter().enumerate() {
-        let comma = if at == 0 { "" } else { "," };
-        writer.put(&format!("{comma}\n\"{}\":[", name(table))).await?;
+    for (position, table) in Table::ALL.into_iter().enumerate() {
+        let comma = if position == 0 { "" } else { "," };
+        writer.put(&format!("{comma}\n\"{}\":[", table_name(table))).await?;
         let mut separator = "\n";
         // The rows are ordered by table.
         while let Some(row) = rows.next_if(|row| row.table() == table) {
@@ -115,7 +118,7 @@ async fn write(export: &Export, writer: &mut ChunkWriter<'_>) -> Result<(), Disc
     writer.send(Bytes::new()).await
 }
 
-const fn name(table: Table) -> &'static str {
+const fn table_name(table: Table) -> &'static str {
     match table {
         Table::Cluster => "cluster",
         Table::Clock => "clock",
@@ -162,7 +165,7 @@ fn redact(value: Value) -> Value {
 
 fn redact_field((key, value): (String, Value)) -> Option<(String, Value)> {
     let value = match key.as_str() {
-        "env" => names(&value),
+        "env" => variable_names(&value),
         "secret_value" | "secret_url" | "secret_token" | "secret_key" => "left out".into(),
         key if SECRETS.contains(&key) => return None,
         key if BYTES.contains(&key) => hex(&value).unwrap_or_else(|| redact(value)),
@@ -172,7 +175,7 @@ fn redact_field((key, value): (String, Value)) -> Option<(String, Value)> {
 }
 
 /// Returns the names from a list of name-value pairs.
-fn names(pairs: &Value) -> Value {
+fn variable_names(pairs: &Value) -> Value {
     let pairs = pairs.as_array().into_iter().flatten();
     Value::Array(pairs.filter_map(|pair| pair.get(0).cloned()).collect())
 }
@@ -264,8 +267,8 @@ mod tests {
     #[test]
     fn an_environment_is_exported_as_names_only() {
         let spec = RunnerSpec { env: vec![("API_KEY".into(), "sk-1".into())], ..RunnerSpec::default() };
-        let shown = redact(serde_json::to_value(Arc::new(spec)).unwrap());
-        assert_eq!(shown["env"], serde_json::json!(["API_KEY"]));
+        let exported = redact(serde_json::to_value(Arc::new(spec)).unwrap());
+        assert_eq!(exported["env"], serde_json::json!(["API_KEY"]));
     }
 
     #[test]

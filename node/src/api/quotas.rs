@@ -1,5 +1,5 @@
 //! The steps of a launch that concern quotas. Before the launch, the node reads the project's file `.stratavore.yaml`, which may lower
-//! the limits. After it, the node explains to the user how quotas affect the new runners.
+//! the limits. After the launch, the node explains to the user how quotas affect the new runners.
 
 use stratavore_model::quota::{self, Resource, Usage};
 use stratavore_model::runner::QUOTA_REACHED;
@@ -32,18 +32,20 @@ impl Api {
             // The project may have been created through another node a moment ago.
             self.confirm_read().await.ok();
         }
-        // Until the upgrade is finalized, nodes of the first release may be members, and they would drop this field (rule P22 in
-        // docs/protocol.md).
+        // Until the upgrade is finalized, nodes of the first release may be members, and they would drop the spec's `file` (rule P22
+        // in docs/protocol.md).
         if !self.raft.read(|state| may_launch(state) && state.is_at(VERSION_6)) {
             wanted.file = None;
             return Ok(Vec::new());
         }
         let spec = convert::runner::spec_of(wanted.clone())?;
+        // A launch in an empty directory, or with uploaded or copied files, does not use the project's directory on the hosts.
         if !self.raft.read(|state| is_on_hosts(state, &spec)) {
             return Ok(Vec::new());
         }
         let HostReplies { file, warnings } = match self.project_files.read(who.actor(), &project, &spec).await
         {
+            // A launch with `--god` is exempt from quotas, so a refusal here becomes a warning.
             Err(refused) if !spec.god.is_empty() => {
                 HostReplies { file: None, warnings: vec![refused.message] }
             }
@@ -64,6 +66,7 @@ pub(super) fn notes(state: &State, runners: &[RunnerId]) -> Vec<String> {
     let runners = || runners.iter().filter_map(|id| state.runner(*id));
     let Some(first) = runners().next().filter(|runner| runner.spec.god.is_empty()) else { return Vec::new() };
     let (project, spec) = (&first.project, &first.spec);
+    // A runner whose launch names no memory or CPU amount gets a share of the corresponding quota.
     let share = quota::share(state, project, spec);
     let shares = [
         (Resource::Memory, share.memory_bytes, "--memory"),
@@ -77,6 +80,7 @@ pub(super) fn notes(state: &State, runners: &[RunnerId]) -> Vec<String> {
     // computing the excess.
     let is_pending = |runner: &&RunnerRecord| runner.state == RunnerState::Pending && runner.admitted;
     let first_blocked = runners().filter(is_pending).position(|runner| runner.reason == QUOTA_REACHED);
+    // Runners that were launched `together` start all at once or not at all.
     let count = |first_blocked: usize| if spec.together { runners().count() } else { first_blocked + 1 };
     let excess =
         first_blocked.and_then(|first_blocked| Usage::of(state).excess(project, spec, count(first_blocked)));
@@ -95,11 +99,14 @@ fn ineffective_limit_warnings(state: &State, runner: &RunnerRecord) -> Vec<Strin
     let warning = |name: &str, limit: String| {
         format!("warning: {NAME} cannot raise {name}, which stays at {limit}; `stratavore quotas set` can")
     };
-    let lowest =
-        |limits: [u64; 2], own: u64| limits.into_iter().filter(|limit| (1..own).contains(limit)).min();
-    let resources = Resource::ALL.into_iter().filter_map(|it| {
-        let limit = lowest([project.quotas().of(it), state.global_quotas().of(it)], file.quotas.of(it))?;
-        Some(warning(it.name(), it.show(limit.into())))
+    // The lowest of the limits that are below the one in the file. A limit of 0 is not set.
+    let lowest = |limits: [u64; 2], in_file: u64| {
+        limits.into_iter().filter(|limit| (1..in_file).contains(limit)).min()
+    };
+    let resources = Resource::ALL.into_iter().filter_map(|resource| {
+        let quotas = [project.quotas().of(resource), state.global_quotas().of(resource)];
+        let limit = lowest(quotas, file.quotas.of(resource))?;
+        Some(warning(resource.name(), resource.show(limit.into())))
     });
     let budgets = [format!("project:{}", project.name), stratavore_model::spending::GLOBAL.into()]
         .map(|scope| quota::tokens_per_day(state, &scope).map_or(0, |budget| budget.amount));

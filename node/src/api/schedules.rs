@@ -16,11 +16,12 @@ use crate::convert::{command, id};
 use crate::cron;
 
 fn to_proto(row: &ScheduleRecord, state: &State) -> Schedule {
-    let default = state.project(&row.project).filter(|_| row.spec.command.is_empty());
+    // A schedule without a command runs its project's default command.
+    let fallback = state.project(&row.project).filter(|_| row.spec.command.is_empty());
     Schedule {
         id: row.id.clone(),
         project: row.project.to_string(),
-        command: default.map_or(&row.spec.command, |project| &project.command).clone(),
+        command: fallback.map_or(&row.spec.command, |project| &project.command).clone(),
         count: row.count,
         cron: row.cron.clone(),
         time_zone: row.time_zone.clone(),
@@ -39,6 +40,7 @@ impl Api {
         let CreateScheduleRequest { launch, at_unix_ms, cron, mut time_zone } = request;
         let mut launch = launch.unwrap_or_default();
         if time_zone.is_empty() && !cron.is_empty() {
+            // The default is the project's time zone, so this node's state must be up to date.
             self.prepare_read(None).await?;
             let of_project =
                 |state: &State| Some(state.project(&launch.project.parse().ok()?)?.time_zone.clone());
@@ -53,6 +55,7 @@ impl Api {
         })?;
         let request_id = std::mem::take(&mut launch.request_id);
         let notes = self.prepare_launch(&who, &mut launch).await?;
+        // The id is derived from the caller and the request id, so that a repeated request names the same schedule.
         let id = data_encoding::HEXLOWER
             .encode(&canonical::hash(&(who.actor(), id::request_id(&request_id)?))[..5]);
         let create =

@@ -18,6 +18,7 @@ impl Api {
         who: Authorized<Operate>,
         request: SetSecretRequest,
     ) -> Result<SetSecretResponse, ApiError> {
+        // A request without a value removes the secret.
         let command = Command::SetSecret(SetSecret {
             project: id::parse_optional("project", &request.project)?,
             name: request.name,
@@ -27,20 +28,23 @@ impl Api {
             .await
     }
 
+    /// Lists the secrets of the requested project. Without one, lists the caller's own and those of every project that the caller may use.
     pub(crate) async fn list_secrets(
         &self,
         who: Authorized<Operate>,
         request: ListSecretsRequest,
     ) -> Result<ListSecretsResponse, ApiError> {
+        // Wait until this node's state is up to date.
         self.prepare_read(None).await?;
-        let only: Option<ProjectName> = id::parse_optional("project", &request.project)?;
-        if only.is_some() {
-            self.raft.read(|state| who.require(state, only.as_ref()))?;
+        let requested: Option<ProjectName> = id::parse_optional("project", &request.project)?;
+        if requested.is_some() {
+            self.raft.read(|state| who.require(state, requested.as_ref()))?;
         }
         let secrets = self.raft.read(|state| {
             let projects = state.projects().map(|project| Some(&project.name));
+            // `None` stands for the caller's personal secrets.
             let holders = std::iter::once(None).chain(projects.filter(|project| who.may(state, *project)));
-            let wanted = holders.filter(|project| only.is_none() || *project == only.as_ref());
+            let wanted = holders.filter(|project| requested.is_none() || *project == requested.as_ref());
             let secrets = wanted.flat_map(|project| {
                 state.secrets_of(secret::holder(who.actor(), project)).map(move |secret| Secret {
                     name: secret.name.clone(),

@@ -24,7 +24,8 @@ const BATCHES_MAX: usize = 256;
 
 type Item = Result<WatchRunnersResponse, ApiError>;
 
-/// Starts a watch. Names in the filter are resolved once, at the start.
+/// Starts a watch. Names in the filter are resolved once, at the start. Unless `ended_after` is 0, the full list leaves out runners that
+/// had ended by that time, in Unix milliseconds.
 ///
 /// # Errors
 /// Fails if the filter cannot be resolved, or names something that the caller may not see.
@@ -65,7 +66,7 @@ impl Watch {
         }
         loop {
             let touched = match self.changes.recv().await {
-                Ok(first) => self.drain(&first),
+                Ok(first) => self.merge_queued(&first),
                 Err(RecvError::Lagged(_)) => None,
                 Err(RecvError::Closed) => return,
             };
@@ -81,22 +82,22 @@ impl Watch {
 
     /// Merges this batch with those queued after it, and returns the last Raft index and the changed runners. Returns `None` if batches
     /// were missed or a snapshot replaced the state; the full list must then be sent again.
-    fn drain(&mut self, first: &AppliedBatch) -> Option<(u64, BTreeSet<RunnerId>)> {
+    fn merge_queued(&mut self, first: &AppliedBatch) -> Option<(u64, BTreeSet<RunnerId>)> {
         let mut index = first.index;
         let mut runners: BTreeSet<RunnerId> = first.runners.iter().copied().collect();
-        let mut jumped = first.state_replaced;
+        let mut needs_full_list = first.state_replaced;
         for _ in 0..BATCHES_MAX {
             match self.changes.try_recv() {
                 Ok(batch) => {
                     index = batch.index;
                     runners.extend(batch.runners.iter().copied());
-                    jumped |= batch.state_replaced;
+                    needs_full_list |= batch.state_replaced;
                 }
                 Err(TryRecvError::Empty | TryRecvError::Closed) => break,
-                Err(TryRecvError::Lagged(_)) => jumped = true,
+                Err(TryRecvError::Lagged(_)) => needs_full_list = true,
             }
         }
-        (!jumped).then_some((index, runners))
+        (!needs_full_list).then_some((index, runners))
     }
 
     /// Sends all matching runners, in pages. Returns `None` if the client has disconnected.
@@ -104,21 +105,21 @@ impl Watch {
         let previously_known = std::mem::take(&mut self.known_to_client);
         let (filter, mut after) = (self.filter.ended_after(self.ended_after), None);
         loop {
-            let (applied_index, (runners, more)) =
+            let (applied_index, (runners, continue_after)) =
                 self.raft.read_at(|state| runner::page(&filter, state, after, PAGE));
-            let last = more.is_none();
-            after = more;
+            let is_last = continue_after.is_none();
+            after = continue_after;
             self.known_to_client
                 .extend(runners.iter().filter_map(|runner| runner.id.parse::<RunnerId>().ok()));
             let mut message =
-                WatchRunnersResponse { runners, applied_index, snapshot_end: last, ..Default::default() };
-            if last {
+                WatchRunnersResponse { runners, applied_index, snapshot_end: is_last, ..Default::default() };
+            if is_last {
                 message.ended_after_unix_ms = self.ended_after.map_or(0, |time| time.0);
                 message.removed =
                     previously_known.difference(&self.known_to_client).map(ToString::to_string).collect();
             }
             self.send(message).await?;
-            if last {
+            if is_last {
                 return Some(());
             }
         }
@@ -134,6 +135,7 @@ impl Watch {
         self.send(message).await
     }
 
+    /// Removes what the caller may not see, and sends the message. Returns `None` if the client has disconnected.
     async fn send(&self, mut message: WatchRunnersResponse) -> Option<()> {
         self.raft.read(|state| self.who.redact(state, &mut message.runners));
         self.out.send(Ok(message)).await.ok()

@@ -1,7 +1,8 @@
 //! Converts runners and their specs between API messages and the model, and builds the request with which a host starts a runner.
 //!
 //! An epoch identifies one start of a runner. When a host loses contact with the cluster, a runner with the policy `keep` runs on, and
-//! one with `stop` is stopped after a time called its hold.
+//! one with `stop` is stopped after a time called its hold. A runner is shown as `lost` while nobody knows whether it runs; its stored
+//! state is then the last known one.
 
 use stratavore_model::limits::spec_bytes;
 use stratavore_model::query::{ResolvedFilter, RunnerFilter};
@@ -19,10 +20,10 @@ pub(crate) fn to_proto(record: &RunnerRecord, state: &State) -> v1::Runner {
     let host = record.host.and_then(|host| state.host(host));
     let retry = record.retry.clone().unwrap_or_default();
     let (restart_attempts, restart_limit) = record.restarts_in_a_row();
-    let owned = stratavore_model::session::of_runner(state, record).filter(|_| record.is_live());
+    let live_session = stratavore_model::session::of_runner(state, record).filter(|_| record.is_live());
     v1::Runner {
-        activity: owned.map(|session| session.shown_state(state).into()).unwrap_or_default(),
-        activity_detail: owned.map(|session| session.detail(state)).unwrap_or_default(),
+        activity: live_session.map(|session| session.shown_state(state).into()).unwrap_or_default(),
+        activity_detail: live_session.map(|session| session.detail(state)).unwrap_or_default(),
         id: record.id.to_string(),
         name: record.name.to_string(),
         project: record.project.to_string(),
@@ -42,6 +43,7 @@ pub(crate) fn to_proto(record: &RunnerRecord, state: &State) -> v1::Runner {
         created_by: record.created_by.to_string(),
         rev: record.rev,
         restarts: record.restarts,
+        // The part of a quota that the runner counts as, if its launch named no CPU or memory amount.
         share: Some(record.marks.share).filter(|share| *share != Default::default()).map(|share| {
             v1::Resources {
                 cpu_milli: share.cpu_milli.into(),
@@ -50,9 +52,10 @@ pub(crate) fn to_proto(record: &RunnerRecord, state: &State) -> v1::Runner {
             }
         }),
         state_under_lost: if shown == ShownState::Lost { stored_state(record.state) as i32 } else { 0 },
+        // Here a fence is the host's means of killing all of the runner's processes.
         fence_weak: record.fence == stratavore_model::host::Fence::Weak,
         fence: record.fence.as_str().to_owned(),
-        on_disconnect: on_disconnect(policy(record)) as i32,
+        on_disconnect: on_disconnect(shown_policy(record)) as i32,
         hold_ms: hold_ms(record, state),
         restart_attempts,
         restart_limit: restart_limit.unwrap_or_default(),
@@ -91,13 +94,13 @@ pub(crate) fn many<'a>(
 ) -> Vec<v1::Runner> {
     let mut bytes = 0;
     let convert = |record: &RunnerRecord| {
-        let (mut shown, size) = (to_proto(record, state), spec_bytes(&record.spec));
+        let (mut message, size) = (to_proto(record, state), spec_bytes(&record.spec));
         bytes += size;
-        if let Some(spec) = shown.spec.as_mut().filter(|_| bytes > 16 * PAGE_BYTES_MAX && size > 1024) {
+        if let Some(spec) = message.spec.as_mut().filter(|_| bytes > 16 * PAGE_BYTES_MAX && size > 1024) {
             spec.command = spec.command.iter().take(1).cloned().chain(["…".into()]).collect();
             spec.env = Vec::new();
         }
-        shown
+        message
     };
     records.into_iter().map(convert).collect()
 }
@@ -110,17 +113,17 @@ fn start_to_proto(start: &LastStart, state: &State) -> v1::LastStart {
     }
 }
 
-/// Returns the hold that was fixed at placement. Before that, returns the requested hold or else the cluster's default.
+/// Returns the hold that was fixed at placement. Before placement, returns the requested hold or else the cluster's default.
 fn hold_ms(record: &RunnerRecord, state: &State) -> u64 {
     let default = || state.cluster().map_or(0, |cluster| cluster.lease.hold_ms);
-    let fixed = [record.hold_ms, record.spec.hold_ms].into_iter().find(|ms| *ms != 0);
-    fixed.unwrap_or_else(default)
+    let specific = [record.hold_ms, record.spec.hold_ms].into_iter().find(|ms| *ms != 0);
+    specific.unwrap_or_else(default)
 }
 
 /// Returns the requested policy until the runner is placed, and then the one that its host can enforce (rule P11 in docs/protocol.md).
-/// Temporary exceptions are not shown: those before the runner is known to have started (rule P10), and while the cluster has only one
-/// host (rule P13).
-fn policy(record: &RunnerRecord) -> OnDisconnect {
+/// Two temporary exceptions to the policy are not shown. One applies until the runner is known to have started (rule P10), and the other
+/// while the cluster has only one host (rule P13).
+fn shown_policy(record: &RunnerRecord) -> OnDisconnect {
     if record.host.is_some() { record.on_disconnect } else { record.spec.on_disconnect }
 }
 
@@ -192,6 +195,7 @@ pub(crate) fn spec_to_proto(spec: &RunnerSpec) -> v1::RunnerSpec {
         no_stdin: spec.no_stdin,
         priority: spec.priority,
         together: spec.together,
+        // The reason given for a launch that is exempt from quotas and budgets; empty for an ordinary one.
         god: spec.god.clone(),
         constraints: spec.constraints.as_deref().map(constraints::to_proto),
         token_limit: spec.token_limit,
@@ -215,7 +219,7 @@ pub(crate) fn spec_to_proto(spec: &RunnerSpec) -> v1::RunnerSpec {
 }
 
 /// Returns a runner's environment: the variables from the project's file, the person's and the project's secrets, and the variables of
-/// the launch. Later entries override earlier ones. It contains secrets, so it may be sent only to a host.
+/// the launch. Later entries override earlier ones. The result contains secrets, so it may be sent only to a host.
 pub(crate) fn environment(
     state: &State,
     person: &Actor,

@@ -1,6 +1,7 @@
-//! Decides where the *projector*, which copies events to Postgres, starts after connecting. It compares the
-//! *cursor*, the row in Postgres that names the last copied event, with this node's event log. In doubt it
-//! stops rather than skip events (rule P27 in docs/protocol.md). There is no I/O here.
+//! The *projector* copies the cluster's events to Postgres. The *cursor* is the row in Postgres that names the
+//! last copied event. This file decides where the projector starts after connecting, by comparing the cursor
+//! with this node's event log. In doubt the projector stops rather than skip events (rule P27 in
+//! docs/protocol.md). There is no I/O here.
 //!
 //! Each restore raises the cluster's *incarnation*, and each incarnation has its own cursor. An event's
 //! *link* is a hash over all events up to it, so different links for one id reveal that another copy of the
@@ -25,7 +26,7 @@ pub(crate) struct CursorRow {
     pub(crate) incarnation: u64,
     /// The last event in Postgres.
     pub(crate) at: EventId,
-    /// That event's link: the head of the audit chain in Postgres.
+    /// That event's link. The links form the *audit chain*, and this is the newest one in Postgres.
     pub(crate) link: Option<Link>,
     /// Set if a restore has undone the later events of this incarnation: the last Raft index that is still
     /// valid.
@@ -42,7 +43,7 @@ pub(crate) struct LogFacts {
     pub(crate) incarnation: u64,
     /// The oldest kept event.
     pub(crate) oldest: EventId,
-    /// The last trimmed event, if any.
+    /// The last event that was trimmed (deleted from the start of the log), if any.
     pub(crate) trimmed_upto: Option<EventId>,
     /// The time since this incarnation began.
     pub(crate) age_ms: u64,
@@ -52,14 +53,14 @@ pub(crate) struct LogFacts {
     pub(crate) other_link: bool,
     /// Whether everything up to the cursor's index is applied here.
     pub(crate) applied_cursor: bool,
-    /// An operator has discarded the events up to here that were not yet copied (rule P26).
+    /// Set if an operator has discarded events that were not yet copied: the id up to which they are gone (rule P26).
     pub(crate) dropped: Option<EventId>,
 }
 
 impl LogFacts {
     /// Whether events after `at` have been trimmed.
     pub(crate) fn is_trimmed_after(&self, at: EventId) -> bool {
-        self.trimmed_upto.is_some_and(|cut| at < cut)
+        self.trimmed_upto.is_some_and(|last_trimmed| at < last_trimmed)
     }
 }
 
@@ -68,7 +69,6 @@ impl LogFacts {
 pub(crate) enum Begin {
     /// Continue after the cursor.
     Resume,
-
     /// The database is empty: fill the tables from the state, and start with the oldest kept event.
     First,
     /// Refill the tables, because an operator asked for that or discarded events. `gap` is true if events
@@ -116,8 +116,8 @@ pub(crate) fn begin(rows: &[CursorRow], cluster: &str, log: &LogFacts) -> Begin 
     }
 }
 
-/// Decides whether a restored cluster may take over from an older incarnation. It must not while that one
-/// still runs, since the restore may be only a trial.
+/// Decides whether a restored cluster may take over from an older incarnation. It must not while the older
+/// one still runs, since the restore may be only a trial.
 fn after_restore(row: &CursorRow, log: &LogFacts) -> Begin {
     let old = row.incarnation;
     if row.silent_ms < log.age_ms {
@@ -132,6 +132,7 @@ fn after_restore(row: &CursorRow, log: &LogFacts) -> Begin {
     Begin::TakeOver
 }
 
+/// The error for a cursor that this cluster has not written, as far as this node can tell.
 fn foreign_cursor_error(row: &CursorRow, log: &LogFacts) -> HistoryError {
     let CursorRow { at, incarnation, .. } = row;
     let what = if *incarnation > log.incarnation {
@@ -150,6 +151,7 @@ fn foreign_cursor_error(row: &CursorRow, log: &LogFacts) -> HistoryError {
     HistoryError::stalled(what, TAKE_OVER)
 }
 
+/// Decides how to continue from a cursor that this cluster has written.
 fn resume(row: &CursorRow, log: &LogFacts) -> Begin {
     let gap = log.is_trimmed_after(row.at);
     let was_discarded = gap && log.dropped.is_some_and(|dropped| row.at < dropped);
@@ -220,22 +222,22 @@ mod tests {
 
     #[test]
     fn p27_a_cursor_before_the_kept_events_stops_and_suggests_a_rebuild() {
-        let cut = LogFacts {
+        let trimmed = LogFacts {
             oldest: id(1, 50),
             trimmed_upto: Some(id(1, 49)),
             has_cursor: false,
             ..complete_log()
         };
-        let problem = expect_stop(begin(&[row(1, id(1, 7))], "c", &cut));
+        let problem = expect_stop(begin(&[row(1, id(1, 7))], "c", &trimmed));
         assert!(problem.stalled && problem.next.contains("stratavore history rebuild"), "{problem}");
         let asked = CursorRow { rebuild_requested: true, ..row(1, id(1, 7)) };
-        assert_eq!(begin(std::slice::from_ref(&asked), "c", &cut), Begin::Rebuild { gap: true });
+        assert_eq!(begin(std::slice::from_ref(&asked), "c", &trimmed), Begin::Rebuild { gap: true });
         assert_eq!(begin(&[asked], "c", &complete_log()), Begin::Rebuild { gap: false });
-        let was_discarded = LogFacts { dropped: Some(id(1, 49)), ..cut };
+        let was_discarded = LogFacts { dropped: Some(id(1, 49)), ..trimmed };
         assert_eq!(begin(&[row(1, id(1, 7))], "c", &was_discarded), Begin::Rebuild { gap: true }, "P26");
         // The cursor's own event may be trimmed: nothing after it is missing.
-        let just = LogFacts { has_cursor: true, ..cut };
-        assert_eq!(begin(&[row(1, id(1, 49))], "c", &just), Begin::Resume);
+        let no_gap = LogFacts { has_cursor: true, ..trimmed };
+        assert_eq!(begin(&[row(1, id(1, 49))], "c", &no_gap), Begin::Resume);
     }
 
     #[test]
@@ -249,16 +251,16 @@ mod tests {
 
     #[test]
     fn p27_an_audit_head_that_is_not_on_our_history_stops_in_every_incarnation() {
-        let parted = LogFacts { other_link: true, ..complete_log() };
+        let diverged = LogFacts { other_link: true, ..complete_log() };
         assert!(
-            expect_stop(begin(&[row(1, id(1, 7))], "c", &parted))
+            expect_stop(begin(&[row(1, id(1, 7))], "c", &diverged))
                 .what
                 .contains("another history up to event 1.7.0")
         );
-        let raised = LogFacts { incarnation: 2, ..parted };
+        let raised = LogFacts { incarnation: 2, ..diverged };
         assert!(expect_stop(begin(&[row(1, id(1, 7))], "c", &raised)).stalled);
         let asked = CursorRow { rebuild_requested: true, ..row(1, id(1, 7)) };
-        assert!(expect_stop(begin(&[asked], "c", &parted)).stalled, "the other copy has asked");
+        assert!(expect_stop(begin(&[asked], "c", &diverged)).stalled, "the other copy has asked");
     }
 
     #[test]

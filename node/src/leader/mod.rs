@@ -96,13 +96,20 @@ impl Term {
 pub(crate) struct Leader {
     pub(crate) node: NodeId,
     pub(crate) raft: Handle,
+    /// The hosts' lease renewals, by which the leader knows that they are alive.
     pub(crate) renewals: Renewals,
+    /// If the renewals would exceed this rate, hosts without runners renew less often.
     pub(crate) idle_renewals_per_second: u32,
+    /// The metrics of placing runners on hosts.
     pub(crate) placement: PlacementCounters,
+    /// Says whether this node's state differs from the majority's.
     pub(crate) quarantine: Quarantine,
+    /// Copies the cluster's events to Postgres and RabbitMQ.
     pub(crate) history: History,
     pub(crate) notifier: Notifier,
+    /// Reads projects' `.stratavore.yaml` files from hosts, for scheduled launches.
     pub(crate) project_files: ProjectFiles,
+    /// The quotas in this node's configuration.
     pub(crate) quotas: config::Quotas,
     pub(crate) tasks: Tasks,
 }
@@ -112,21 +119,22 @@ impl Leader {
     pub(crate) async fn run(self, stop: CancellationToken) -> Result<(), Infallible> {
         let mut leadership = self.raft.leadership();
         let mut quarantined = self.quarantine.watch();
-        let mut group: Option<(u64, Tasks)> = None;
+        // The term that this node leads, and the tasks of its loops.
+        let mut running: Option<(u64, Tasks)> = None;
         loop {
-            let now = *leadership.borrow_and_update();
+            let status = *leadership.borrow_and_update();
             // A quarantined node, whose state differs from the majority's, must make no decisions even if it
             // briefly leads (rule P24).
             let is_healthy = quarantined.borrow_and_update().is_none();
-            let led_term = (now.is_leader && is_healthy).then_some(now.term);
-            if group.as_ref().map(|(term, _)| *term) != led_term {
-                if let Some((term, tasks)) = group.take() {
+            let led_term = (status.is_leader && is_healthy).then_some(status.term);
+            if running.as_ref().map(|(term, _)| *term) != led_term {
+                if let Some((term, tasks)) = running.take() {
                     tracing::info!(term, "no longer leading, its loops stop");
                     self.stop_loops(&tasks).await;
                 }
                 if let Some(term) = led_term {
                     tracing::info!(term, "leading");
-                    group = Some((term, self.start_loops(term)));
+                    running = Some((term, self.start_loops(term)));
                 }
             }
             tokio::select! {
@@ -136,7 +144,7 @@ impl Leader {
                 Ok(()) = quarantined.changed() => {}
             }
         }
-        if let Some((_, tasks)) = group.take() {
+        if let Some((_, tasks)) = running.take() {
             self.stop_loops(&tasks).await;
         }
         Ok(())

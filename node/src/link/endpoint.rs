@@ -19,7 +19,8 @@ use crate::listen::bounds::HANDSHAKE_TIMEOUT;
 use crate::program::exit::{Code, Failure};
 use crate::server::tasks::{TaskKind, Tasks};
 
-/// quinn processes a first packet under the endpoint's lock: more concurrent handshakes would stall connected agents.
+/// The most handshakes in progress at once. quinn processes a connection's first packet under the endpoint's lock,
+/// so more would stall the connected agents.
 const HANDSHAKES_MAX: usize = 64;
 /// With more handshakes than this in progress, a client must first prove its address by answering a QUIC
 /// Retry packet.
@@ -54,6 +55,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The endpoint that accepts agents' connections.
 pub(crate) struct AgentEndpoint {
     endpoint: Endpoint,
+    /// Takes over each connection once its QUIC handshake is complete.
     handshaker: Arc<Handshaker>,
     tasks: Tasks,
 }
@@ -122,7 +124,7 @@ impl AgentEndpoint {
             incoming.retry().ok();
             return;
         }
-        let Ok(waiting) = limits.waiting.clone().try_acquire_owned() else {
+        let Ok(queue_permit) = limits.waiting.clone().try_acquire_owned() else {
             tracing::debug!(%address, "too many handshakes, agent refused for now");
             incoming.refuse();
             return;
@@ -135,7 +137,7 @@ impl AgentEndpoint {
                 return;
             };
             let connected = connect(incoming, address, permit).await;
-            drop(waiting);
+            drop(queue_permit);
             if let Some(quic) = connected {
                 handshaker.serve_connection(quic).await;
             }
@@ -150,7 +152,9 @@ impl AgentEndpoint {
 
 /// Limits on what new connections may hold.
 struct HandshakeLimits {
+    /// One permit for each handshake in progress.
     handshakes: Arc<Semaphore>,
+    /// One permit for each connection that is queued for a handshake or in one.
     waiting: Arc<Semaphore>,
 }
 
@@ -167,6 +171,7 @@ impl CloseWaiter {
     }
 }
 
+/// Performs the QUIC handshake, and holds `permit` for at most `PERMIT_HOLD_MAX` of it.
 async fn connect(
     incoming: Incoming,
     address: SocketAddr,

@@ -36,17 +36,21 @@ pub(crate) enum AdmissionPolicy {
     /// As `Certified`, but a peer without a certificate or without HTTP/2 is passed to the web server, which
     /// offers no gRPC.
     CertifiedOrWeb(Web),
-    /// Any peer, for the join port. `gate` limits the rate of connections, and `lifetime` their duration.
+    /// Any peer, for the port on which newcomers get their first certificate. `gate` limits the rate of
+    /// connections, and `lifetime` their duration.
     Unauthenticated { lifetime: Duration, gate: Arc<Mutex<JoinRateLimiter>> },
 }
 
 /// One TLS port.
 pub(crate) struct Acceptor {
+    /// The port's name in log messages.
     name: &'static str,
     listener: TcpListener,
     tls: watch::Receiver<Arc<rustls::ServerConfig>>,
     admission_policy: AdmissionPolicy,
+    /// All open connections of this node.
     connections: Connections,
+    /// The limit on connections that have not authenticated yet.
     preauth: PreauthLimiter,
     tasks: Tasks,
 }
@@ -104,7 +108,7 @@ impl Acceptor {
         }
     }
 
-    /// Starts the handshake. If all slots for unauthenticated connections are taken, this evicts an idle one.
+    /// Starts the handshake. If all slots for unauthenticated connections are taken, this closes an idle connection.
     fn admit(&self, tcp: TcpStream, address: SocketAddr, out: &mpsc::Sender<io::Result<Accepted>>) {
         let slot = self.preauth.enter(address.ip());
         tcp.set_nodelay(true).ok();
@@ -150,7 +154,7 @@ impl Handshake {
         match result {
             Err(_) => tracing::debug!(port = name, %address, "handshake timed out"),
             Ok(Err(error)) => tracing::debug!(port = name, %address, %error, "handshake failed"),
-            Ok(Ok(stream)) => match self.accepted(stream, slot) {
+            Ok(Ok(stream)) => match self.admit_to_grpc(stream, slot) {
                 Some(accepted) => {
                     self.out.send(Ok(accepted)).await.ok();
                 }
@@ -167,7 +171,8 @@ impl Handshake {
         hello.into_stream(self.tls.clone()).await
     }
 
-    fn accepted(&self, stream: TlsStream<TcpStream>, slot: PreauthSlot) -> Option<Accepted> {
+    /// Applies the admission policy. Returns `None` if the connection is refused, or has been passed to the web server.
+    fn admit_to_grpc(&self, stream: TlsStream<TcpStream>, slot: PreauthSlot) -> Option<Accepted> {
         let tls = stream.get_ref().1;
         let (chain, is_http2) = (tls.peer_certificates(), tls.alpn_protocol() == Some(ALPN_HTTP2));
         let (peer, unauthenticated) = match &self.admission_policy {
@@ -190,8 +195,8 @@ impl Handshake {
                 (None, Some(Unauthenticated::new(*lifetime, slot)))
             }
         };
-        let slot = self.connections.register(peer.as_ref())?;
+        let registration = self.connections.register(peer.as_ref())?;
         let info = ConnectionInfo { peer, address: self.address };
-        Some(Accepted::new(stream, info, slot, unauthenticated))
+        Some(Accepted::new(stream, info, registration, unauthenticated))
     }
 }

@@ -24,9 +24,10 @@ use crate::program::storage;
 /// What was asked for on the command line.
 #[derive(Debug)]
 pub struct Request {
-    /// `HOST:PORT` of join ports; any one of them is enough.
+    /// The `HOST:PORT` addresses at which existing nodes accept joins; any one of them is enough.
     pub servers: Vec<String>,
     pub token: JoinToken,
+    /// The address at which others reach the new node.
     pub advertise: Advertise,
 }
 
@@ -37,7 +38,7 @@ pub struct Joined {
     pub node_id: u64,
 }
 
-/// Joins the cluster of the token with an empty `data_dir`.
+/// Joins the cluster that issued the token, and fills the empty `data_dir`.
 ///
 /// # Errors
 /// [`Code::Permission`] for a token that is not accepted, [`Code::Conflict`] for a directory in use, [`Code::Unreachable`] when no
@@ -75,8 +76,10 @@ pub async fn join(data_dir: &Path, request: Request, config: &Config) -> Result<
         return Err(failure(JoinError::Unusable("it names no cluster or no node id".to_owned())));
     };
     dir.save_credentials(&credentials)?;
+    // Save the keys of the existing nodes, so that this node can admit its peers before it has the replicated state.
     Trust::of_join(&response.trusted).save(dir.path())?;
     stratavore_raft::prepare_learner(dir.path(), node, cluster).map_err(|error| storage::failure(&error))?;
+    // This writes `node.json`. The empty slice is the nonce, which a node that joins does not have.
     dir.finish_join(&NodeFile::new(cluster, node, &[], advertise.host, ports))?;
     Ok(Joined { cluster_id: cluster.to_string(), node_id: node.0 })
 }

@@ -1,8 +1,8 @@
 //! `stratavored recover --accept-loss`: lets a one-node cluster continue with the intact part of its damaged
 //! Raft log. With `--lost-quorum`, one voter of a larger cluster continues alone.
 //!
-//! Both raise the *incarnation*, a counter that is part of every epoch and event id, so that new ids cannot
-//! collide with lost ones (rule P1 in docs/protocol.md).
+//! The *incarnation* is a counter that is part of the id of every event and of every start of a runner. Both
+//! kinds of recovery raise it, so that new ids cannot collide with lost ones (rule P1 in docs/protocol.md).
 
 use std::path::Path;
 
@@ -18,6 +18,7 @@ use crate::program::{storage, survivors};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recovered {
     pub incarnation: u64,
+    /// The index of the last log entry that was kept.
     pub last_kept: u64,
     /// One sentence for each loss; empty when nothing is known to be lost.
     pub dropped: Vec<String>,
@@ -30,7 +31,7 @@ impl std::fmt::Display for Recovered {
     }
 }
 
-/// Recovers the node in `data_dir`; with `lost_quorum` also one of several voters, when the others are permanently gone.
+/// Recovers the node in `data_dir`. With `lost_quorum` it may be one of several voters, if the others are permanently gone.
 ///
 /// # Errors
 /// The directory is not a node's, is in use, or cannot be recovered; or the quorum is not lost.
@@ -39,6 +40,7 @@ pub async fn recover_accept_loss(data_dir: &Path, lost_quorum: bool) -> Result<R
     if lost_quorum {
         survivors::check_quorum_is_lost(&dir, &node).await?;
     }
+    // The nonce distinguishes the new incarnation from any other with the same number.
     let nonce = id::random().map_err(|error| Failure::generic("cannot recover", &error))?;
     let params =
         RecoverParams { node_id: NodeId(node.node_id), cluster_id: node.cluster_id, nonce, at: id::now() };

@@ -1,6 +1,8 @@
 //! `stratavored restore`: creates a one-node cluster from a backup. The node has a new id and key, and the
-//! old nodes are removed. A restore raises the *incarnation*, a counter that is part of every epoch and event
-//! id, so that new ids cannot collide with those issued after the backup (rules P1, P30 in docs/protocol.md).
+//! old nodes are removed.
+//!
+//! The *incarnation* is a counter that is part of the id of every event and of every start of a runner. A restore
+//! raises it, so that new ids cannot collide with those issued after the backup (rules P1, P30 in docs/protocol.md).
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -35,7 +37,7 @@ const TOKEN_TTL_MS: u64 = 60_000;
 #[derive(Debug)]
 pub struct Request {
     pub file: PathBuf,
-    /// None: the address of the node that made the backup.
+    /// The address at which others reach the new node. `None` keeps that of the node that made the backup.
     pub advertise: Option<Advertise>,
     /// The `removed-keys` file of an old node, so that keys removed after the backup stay removed (rule P30).
     pub removed_keys: Option<PathBuf>,
@@ -57,7 +59,9 @@ pub struct Restored {
     pub known_to_agents: bool,
     /// The number of hosts that must report their runners before the backup's pending runners are placed.
     pub hosts: usize,
+    /// The user name of the new admin.
     pub admin: String,
+    /// The file with the new admin's credentials and the node's address.
     pub admin_file: PathBuf,
     pub addresses: NodeAddresses,
 }
@@ -100,11 +104,12 @@ impl fmt::Display for Restored {
 /// [`Code::Conflict`] for a directory in use, [`Code::Corrupt`] for a damaged backup, [`Code::Usage`] for one that this
 /// program cannot use.
 pub async fn restore(data_dir: &Path, request: Request, config: &Config) -> Result<Restored, Failure> {
-    let Request { file, advertise, removed_keys: list, incarnation_min } = request;
+    let Request { file, advertise, removed_keys: removed_file, incarnation_min } = request;
     let header = stratavore_raft::read_backup_header(&file).map_err(|error| backup_failure(&error))?;
-    let removed = list.as_deref().map(removed_keys::read).transpose()?.unwrap_or_default();
+    let removed = removed_file.as_deref().map(removed_keys::read).transpose()?.unwrap_or_default();
     let dir = DataDir::create(data_dir).map_err(|failure| with_backup_cluster(failure, &header))?;
     let nonce = id::random().map_err(|error| Failure::generic("cannot restore", &error))?;
+    // The history database may know of later incarnations than the backup does.
     let unused = crate::history::check::unused_incarnation(config, &header.cluster_id.to_string()).await;
     let incarnation_min = incarnation_min.max(unused);
     let plan =
@@ -140,6 +145,7 @@ pub async fn restore(data_dir: &Path, request: Request, config: &Config) -> Resu
 struct RestorePlan {
     config: Config,
     advertise: Option<Advertise>,
+    /// A random value that distinguishes the new incarnation from any other with the same number.
     nonce: [u8; 16],
     incarnation_min: u64,
     removed: Vec<RemovedKey>,
@@ -153,6 +159,7 @@ struct KeyMaterial {
     node: Credentials,
     admin_name: UserName,
     admin: Credentials,
+    /// The number of hosts in the backup that are not removed.
     hosts: usize,
 }
 
@@ -178,6 +185,7 @@ impl RestorePlan {
     /// address of the node that made the backup, and a host that had an old node keeps that node's ports.
     fn location(&self, header: &BackupHeader, state: &State) -> Result<Location, AnyError> {
         let mut old: Vec<_> = state.nodes().filter(|node| !node.removed).collect();
+        // The node that made the backup comes first.
         old.sort_by_key(|node| node.id != header.node_id);
         let mut old = old.into_iter().filter_map(|node| host_and_ports(&node.addresses));
         let (host, known) = match &self.advertise {
@@ -187,8 +195,8 @@ impl RestorePlan {
                 (found.0.clone(), Some(found))
             }
         };
-        let grpc = self.advertise.as_ref().and_then(|advertise| advertise.port);
-        let ports = address::ports(&self.config, grpc, known.map(|(_, ports)| ports));
+        let grpc_port = self.advertise.as_ref().and_then(|advertise| advertise.port);
+        let ports = address::ports(&self.config, grpc_port, known.map(|(_, ports)| ports));
         refuse_zero(ports)?;
         let addresses = address::advertised(&host, ports);
         Ok(Location { host, ports, addresses })
@@ -207,8 +215,8 @@ impl RestorePlan {
         let validity = Validity::for_identity(&identity, now_s);
         let certificate = ca.issue(&key.public(), &identity, &server_names(&location.host), validity)?;
         let node = Credentials::new(ca.certificate_der(), &certificate, key)?;
-        let raised = (cluster.incarnation.n + 1).max(self.incarnation_min);
-        let admin_name = free_name(state, raised)?;
+        let new_incarnation = (cluster.incarnation.n + 1).max(self.incarnation_min);
+        let admin_name = free_name(state, new_incarnation)?;
         let identity = Identity::User { cluster: cluster.id.to_string(), name: admin_name.to_string() };
         let admin = certified(&ca, &identity, &[], now_s)?;
         let hosts = state.hosts().filter(|host| host.state != HostState::Removed).count();
@@ -217,8 +225,8 @@ impl RestorePlan {
 
     /// The entries to apply after the incarnation is raised: revoke the removed keys, replace the old nodes
     /// with the new one, and add the admin. The last old node can be removed only after the new one has
-    /// joined. It is first given the new node's address, because a node whose address the members could not
-    /// reach may not join (rule P21).
+    /// joined. That old node is first given the new node's address, because a node may not join if the members
+    /// could not reach its address (rule P21).
     fn entries(&self, state: &State, key_material: &KeyMaterial) -> Result<Vec<Entry>, AnyError> {
         let mut commands: Vec<Command> = self
             .removed
@@ -270,6 +278,7 @@ fn host_and_ports(addresses: &NodeAddresses) -> Option<(String, Ports)> {
 type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The commands that create a join token and redeem it, which is how every node and user is admitted.
+/// `spki` is the hash of the joiner's public key.
 fn admit(role: Role, spki: [u8; 32], joiner: Joiner) -> Result<[Command; 2], AnyError> {
     let token = TokenId::from_random(id::random()?);
     let secret: [u8; 32] = id::random()?;
@@ -304,8 +313,9 @@ impl KeyMaterial {
             key: self.admin.key_pem().to_string(),
         };
         let mut contexts = Contexts::default();
+        let make_current = true;
         contexts
-            .put(self.admin_name.as_str(), context, true)
+            .put(self.admin_name.as_str(), context, make_current)
             .and_then(|()| contexts.save(path))
             .map_err(|error| Failure::generic(&format!("cannot write {}", path.display()), &error))
     }

@@ -46,6 +46,7 @@ pub(super) enum AuthMethod {
 
 #[derive(Debug, Clone)]
 pub(super) struct Caller {
+    /// The caller's identity, and the hash of its key or secret.
     pub(super) peer: Peer,
     pub(super) through: AuthMethod,
     /// When the token or cookie expires; `None` for a certificate.
@@ -57,18 +58,17 @@ fn host(parts: &Parts) -> &str {
 }
 
 impl Site {
-    /// Refuses a `Host` header that is not ours, to prevent DNS rebinding: a foreign name that resolves to this server would make its
-    /// owner's pages same-origin with ours. An IP address with our port is accepted, since some reverse proxies send that, and an
-    /// attacker's page cannot have it as its origin.
+    /// Refuses a `Host` header that is not ours, to prevent DNS rebinding: an attacker could point a domain at this server, and the
+    /// attacker's pages would then be same-origin with ours. An IP address with our port is accepted, since some reverse proxies send
+    /// that, and an attacker's page cannot have such an address as its origin.
     pub(super) fn check_host(&self, parts: &Parts) -> Result<(), Problem> {
         let name = |authority: &str| {
-            authority.parse::<http::uri::Authority>().ok().map(|at| at.host().to_lowercase())
+            authority.parse::<http::uri::Authority>().ok().map(|parsed| parsed.host().to_lowercase())
         };
-        let own = self.origin.split_once("://").and_then(|(_, authority)| name(authority));
+        let own_name = self.origin.split_once("://").and_then(|(_, authority)| name(authority));
         let is_own_address = host(parts).parse().is_ok_and(|at: SocketAddr| at.port() == self.listen.port());
-        if is_own_address
-            || name(host(parts)).is_some_and(|asked| asked == "localhost" || Some(&asked) == own.as_ref())
-        {
+        let is_own_name = |asked: String| asked == "localhost" || Some(&asked) == own_name.as_ref();
+        if is_own_address || name(host(parts)).is_some_and(is_own_name) {
             return Ok(());
         }
         let next = "use the address in web.url; a reverse proxy has to pass on the header Host";
@@ -154,9 +154,10 @@ impl Web {
             }
             _ => return Err(no_longer_admitted()),
         };
+        // The holder is the user to whom the secret belongs. There is none if the secret is not valid.
         let Holder { peer, expires_at } = holder.ok_or_else(no_longer_admitted)?;
-        let left = Duration::from_millis(expires_at.0.saturating_sub(self.api.clock.now().0));
-        let caller = Caller { peer, through, until: Some(Instant::now() + left) };
+        let time_left = Duration::from_millis(expires_at.0.saturating_sub(self.api.clock.now().0));
+        let caller = Caller { peer, through, until: Some(Instant::now() + time_left) };
         connection.register_caller(&caller, &self.connections)?;
         Ok(caller)
     }
@@ -248,6 +249,7 @@ impl Web {
         let (request_id, device) = (Uuid::new_v4().to_string(), bearer::id_of(&caller.peer.spki).to_string());
         let who = self.api.authorize(&caller.peer, "remove_device").await?;
         self.api.remove_device(who, RemoveDeviceRequest { request_id, device }).await?;
+        // A lifetime of 0 makes the browser delete the cookie.
         Ok((site.set_cookie("", 0), [(header::CONTENT_TYPE, JSON)], "{}").into_response())
     }
 }

@@ -1,8 +1,8 @@
 //! The node's HTTP server. It serves the API as REST, server-sent events and WebSockets, and the files of the web page.
 //!
-//! Requests arrive on the API port, with or without a client certificate, and on the port for browsers that the section `web` of the
-//! configuration opens. Routes, JSON and the OpenAPI document are derived from the .proto files, and every call ends in the same function
-//! of [`Api`] that gRPC calls.
+//! Requests arrive on two ports. The API port takes them with or without a client certificate. The port for browsers is opened by the
+//! section `web` of the configuration. Routes, JSON and the OpenAPI document are derived from the .proto files, and every call ends in
+//! the same function of [`Api`] that gRPC calls.
 
 mod access;
 mod call;
@@ -51,7 +51,9 @@ const CONTENT_SECURITY_POLICY_VALUE: &str = "default-src 'none'; script-src 'sel
 #[derive(Clone)]
 pub(crate) struct Web {
     api: Arc<Api>,
+    /// All open connections of this node.
     connections: Connections,
+    /// The open streaming calls.
     streams: Arc<Streams>,
     /// The tasks that serve connections.
     tasks: Tasks,
@@ -115,6 +117,7 @@ impl Web {
         }
         if let Some(site) = &self.site {
             site.check_host(&parts)?;
+            // These are the pages on which people answer a coding agent's question from a link in a notification.
             if parts.uri.path().starts_with("/answer/") {
                 let body = read_body(&parts, body, ANONYMOUS_BODY_BYTES_MAX).await?;
                 let Ok(response) =
@@ -139,25 +142,26 @@ impl Web {
         match (&parts.method, path.as_str(), path.strip_prefix("channels/")) {
             (&Method::GET, "whoami", _) => Ok(reply::json(&parts, self.whoami(&caller).to_string().into())),
             (&Method::POST, "logout", _) => Box::pin(self.logout(&caller)).await,
+            // The body holds messages for the stream that was opened with this channel name.
             (&Method::POST, _, Some(channel)) => self.streams.feed(&caller, channel, &body).await,
             _ => Box::pin(self.call(parts, &path, caller, &body)).await,
         }
     }
 
     async fn call(&self, parts: Parts, path: &str, caller: Caller, body: &[u8]) -> Result<Response, Problem> {
-        let found = routes::find(&parts.method, path)?;
-        let request = json::request(&found, &parts, body)?;
-        if found.rpc.is_server_streaming() {
-            return self.stream(parts, caller, found.rpc, request).await;
+        let route = routes::find(&parts.method, path)?;
+        let request = json::request(&route, &parts, body)?;
+        if route.rpc.is_server_streaming() {
+            return self.stream(parts, caller, route.rpc, request).await;
         }
-        // Register the call itself, so that it can be cancelled. It may wait for long, and meanwhile a proxy may use its connection for
-        // another person.
+        // Register the call itself, so that it can be cancelled. Registering its connection is not enough: the call may wait for long,
+        // and meanwhile a proxy may use the connection for another person.
         let registration = self.register_call(&caller)?;
         let answer = tokio::select! {
-            answer = call::unary(self.api.clone(), caller.peer.clone(), &found.rpc, request) => answer?,
+            answer = call::unary(self.api.clone(), caller.peer.clone(), &route.rpc, request) => answer?,
             why = self.call_cancelled(&caller, &registration) => return Err(why),
         };
-        Ok(reply::json(&parts, json::to_text(found.rpc.output(), &answer)?.into()))
+        Ok(reply::json(&parts, json::to_text(route.rpc.output(), &answer)?.into()))
     }
 }
 

@@ -10,11 +10,12 @@ use prost_reflect::{DescriptorPool, MethodDescriptor};
 use super::call::SERVICES;
 use super::reply::Problem;
 
-/// Method, path under `/api/v1/`, RPC, and aliases for fields of its request. The first match wins.
+/// Method, path under `/api/v1/`, RPC, and aliases. An alias pairs a name that the HTTP request uses with the field of the RPC's request
+/// that it stands for. The first matching route wins.
 pub(super) type Route = (&'static str, &'static str, &'static str, &'static [(&'static str, &'static str)]);
 
 pub(super) const ROUTES: &[Route] = &[
-    // Aliases for clients of the earlier product that this one replaces.
+    // Paths for clients of the earlier product that this one replaces.
     ("GET", "health", "CheckHealth", &[]),
     ("GET", "status", "GetStatus", &[]),
     // The cluster reconciles after every change by itself, so this call has nothing to trigger and only returns the status.
@@ -84,7 +85,7 @@ pub(super) static RPCS: LazyLock<BTreeMap<String, MethodDescriptor>> = LazyLock:
 #[derive(Debug)]
 pub(super) struct RouteMatch {
     pub(super) rpc: MethodDescriptor,
-    /// Names and values from the path.
+    /// The names and values of the placeholders in the path.
     pub(super) path_values: Vec<(&'static str, String)>,
     pub(super) aliases: &'static [(&'static str, &'static str)],
 }

@@ -55,17 +55,18 @@ async fn create_cluster(layout: &Layout, params: BootstrapParams) -> Result<(), 
     let identity = Identity { node_id: params.node_id, cluster_id: params.cluster_id };
     create_stores(layout, &identity)?;
     let stores = open_stores(layout, identity)?;
+    // The only member has no peers, so it needs neither a connector nor a server.
     let (handle, server) = start(stores, RaftTimings::default(), None).await?;
     drop(server);
     let members = BTreeMap::from([(params.node_id.0, Member { raft_address: params.raft_address })]);
-    let core = |error: String| OpenError::Core(error);
-    handle.raft().initialize(members).await.map_err(|error| core(error.to_string()))?;
+    let core_error = |error: String| OpenError::Core(error);
+    handle.raft().initialize(members).await.map_err(|error| core_error(error.to_string()))?;
     // `initialize` starts an election, so none has to be triggered.
     handle.wait_to_lead().await?;
-    let applied = handle.propose(params.first).await.map_err(|error| core(error.to_string()))?;
+    let applied = handle.propose(params.first).await.map_err(|error| core_error(error.to_string()))?;
     handle.shutdown().await;
     match applied.reply.rejected() {
-        Some(refusal) => Err(core(format!("the first entry was refused: {refusal}"))),
+        Some(refusal) => Err(core_error(format!("the first entry was refused: {refusal}"))),
         None => Ok(()),
     }
 }
@@ -92,13 +93,15 @@ pub(crate) fn create_stores(layout: &Layout, identity: &Identity) -> Result<(), 
     sync_dir(layout.root()).map_err(OpenError::io(layout.root()))
 }
 
-/// Creates an empty log database that records its owner's identity.
+/// Creates an empty log database that records which node of which cluster it belongs to.
 pub(crate) fn create_log(layout: &Layout, identity: &Identity) -> Result<rocksdb::DB, OpenError> {
     let path = layout.log();
-    let log = db::open_log(&path, true, Recovery::RefuseDamage)?;
+    let create_if_missing = true;
+    let log = db::open_log(&path, create_if_missing, Recovery::RefuseDamage)?;
     let write = || -> io::Result<()> {
         let mut batch = WriteBatch::default();
         let body = identity.to_pb().encode_to_vec();
+        // A cell is a single value of metadata. `seal` wraps it with a checksum.
         batch.put_cf(family(&log, META)?, Cell::Identity.key(), Cell::Identity.seal(&body));
         log.write(batch).map_err(to_io)?;
         log.flush_wal(true).map_err(to_io)
@@ -107,6 +110,7 @@ pub(crate) fn create_log(layout: &Layout, identity: &Identity) -> Result<rocksdb
     Ok(log)
 }
 
+/// Removes both databases, the high-water mark and the file that reserves disk space. Failures are only logged.
 pub(crate) fn remove_all(layout: &Layout) {
     let results = [
         fs::remove_dir_all(layout.log()),

@@ -1,7 +1,10 @@
 //! Maps every replicated command to its message in `record.proto`, which is its form in the Raft log. A new command needs one line here.
 //!
-//! A field `a` has the same name in the Rust struct and in the message, and `a: b` is called `b` in the message. The commands and their
-//! fields are documented in `model/src/command/`.
+//! In the lists below, a plain `a` is a field with the same name in the Rust struct and in the message. `a: b` is the struct's field `a`,
+//! which the message calls `b`. The commands and their fields are documented in `model/src/command/`.
+//!
+//! [`Stored`] converts a value to its protobuf form (`store`) and back (`load`). [`Field`] does the same for a field of a message (`put`
+//! and `take`).
 
 use model::command::{EventRetention, Joiner, Observation, Placement, Selector};
 use model::{Command, Entry};
@@ -11,6 +14,7 @@ use stratavore_proto::raft as pb;
 use super::RecordError;
 use super::fields::{Field, Stored, choice, message};
 
+/// Implements the conversions for each listed command, and for the enum `Command` that holds one of them.
 macro_rules! commands {
     ($($name:ident { $($fields:tt)* })*) => {
         $(message!(model::command::$name as $name { $($fields)* });)*
@@ -128,7 +132,7 @@ impl Stored for Vec<Entry> {
     }
 }
 
-/// A revoked key, and its owner.
+/// The hash of a revoked public key, and the key's owner.
 impl Stored for (model::SpkiHash, model::Actor) {
     type Pb = pb::CutKey;
 

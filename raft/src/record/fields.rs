@@ -51,7 +51,7 @@ impl<T: Stored> Field for Vec<T> {
     }
 }
 
-/// Implements both traits for a smart pointer, by converting the value that it points to.
+/// Implements [`Stored`] and [`Field`] for a smart pointer, by converting the value that it points to.
 macro_rules! pointer {
     ($pointer:ident) => {
         impl<T: Stored> Stored for $pointer<T> {
@@ -220,10 +220,11 @@ macro_rules! message {
     };
 }
 
-/// Implements [`Field`] for an enum that is stored as a `oneof` with the same variant names. A `oneof` that decodes as unset holds a
-/// variant of a newer program, which is an error. `A as B` after the list adds the variant `A`, which the `oneof` calls `B`.
+/// Implements [`Field`] for an enum that is stored as a `oneof` with the same variant names. If the `oneof` decodes as unset, a
+/// newer program has written a variant that this one does not know, and that is an error. `$what` names the enum in the error. `A as B`
+/// after the list adds the variant `A`, which the `oneof` calls `B`.
 macro_rules! choice {
-    ($model:ty as $($pb:ident)::+, $what:literal, [$($variant:ident),* $(,)?] $(, $own:ident as $stored:ident)*) => {
+    ($model:ty as $($pb:ident)::+, $what:literal, [$($variant:ident),* $(,)?] $(, $renamed:ident as $stored:ident)*) => {
         impl Field for $model {
             type Pb = Option<$($pb)::+>;
 
@@ -231,7 +232,7 @@ macro_rules! choice {
                 use $($pb)::+ as Pb;
                 Some(match self {
                     $(Self::$variant(value) => Pb::$variant(value.store()),)*
-                    $(Self::$own(value) => Pb::$stored(value.store()),)*
+                    $(Self::$renamed(value) => Pb::$stored(value.store()),)*
                 })
             }
 
@@ -239,7 +240,7 @@ macro_rules! choice {
                 use $($pb)::+ as Pb;
                 Ok(match field.ok_or(RecordError::Unknown($what))? {
                     $(Pb::$variant(value) => Self::$variant(Stored::load(value)?),)*
-                    $(Pb::$stored(value) => Self::$own(Stored::load(value)?),)*
+                    $(Pb::$stored(value) => Self::$renamed(Stored::load(value)?),)*
                 })
             }
         }

@@ -18,7 +18,9 @@ use uuid::Uuid;
 pub(crate) struct AttachOptions {
     /// The name or id of the runner.
     pub(crate) runner: String,
+    /// Only watch, without becoming the driver.
     pub(crate) observe: bool,
+    /// Become the driver even if another user is.
     pub(crate) steal: bool,
     /// Copy the raw output bytes, and never request a snapshot.
     pub(crate) raw: bool,
@@ -28,7 +30,7 @@ pub(crate) struct AttachOptions {
     pub(crate) answers: bool,
     /// The runner has a session, so `stratavore fork` can be suggested while it is unreachable.
     pub(crate) may_fork: bool,
-    /// The runner whose questions are shown, by id or name. `None` if the runner has no session.
+    /// The runner whose coding agent's questions to the user are shown, by id or name. `None` if the runner has no session.
     pub(crate) questions_of: Option<String>,
 }
 
@@ -43,6 +45,7 @@ pub(crate) struct Progress {
     snapshot_offset: Option<u64>,
     /// The user's screen is out of date, so the next open request asks for a snapshot.
     needs_snapshot: bool,
+    /// Whether this user is the driver.
     driver: bool,
     /// The input that the runner has not acknowledged yet.
     pub(crate) typing: Typing,
@@ -121,16 +124,16 @@ impl Progress {
         self.lost_input.take()
     }
 
-    /// The request that opens the stream, the first time or again. A viewer that was the driver takes that role back from its own lost
+    /// The request that opens the stream, the first time or again. A user who was the driver takes that role back from the lost
     /// connection. A driver that was replaced continues as an observer.
     pub(crate) fn open_request(&self, size: Option<WindowSize>) -> AttachOpen {
         let from_start = (self.options.raw && self.options.from_start).then_some(0);
-        let again = self.epoch.is_some();
+        let is_reopening = self.epoch.is_some();
         AttachOpen {
             runner: self.options.runner.clone(),
             epoch: self.epoch,
-            observe: self.options.observe || (again && !self.driver),
-            steal: if again { self.driver } else { self.options.steal },
+            observe: self.options.observe || (is_reopening && !self.driver),
+            steal: if is_reopening { self.driver } else { self.options.steal },
             size: if self.options.raw { None } else { size },
             from_offset: self.next_offset.or(from_start).filter(|_| !self.needs_snapshot),
             raw: self.options.raw,
@@ -149,10 +152,11 @@ impl Progress {
     /// Updates the progress with a message, and returns the action that it requires.
     pub(crate) fn on_message(&mut self, response: AttachResponse) -> AttachAction {
         use attach_response::Message;
-        let snapshot_offset = self.snapshot_offset.take();
+        let previous_snapshot = self.snapshot_offset.take();
         match response.message {
             Some(Message::Ready(ready)) => {
                 self.epoch = ready.epoch.or(self.epoch);
+                // `ready.taken` is how much input the host has received. `opened` returns the number of bytes whose arrival is unknown.
                 if ready.driver && self.typing.opened(ready.taken) > 0 {
                     self.lost_input = Some(LostInput::Unknown);
                 }
@@ -160,12 +164,12 @@ impl Progress {
                 AttachAction::Ready(ready)
             }
             Some(Message::Snapshot(snapshot)) => {
-                let shown = self.next_offset.replace(snapshot.offset).unwrap_or(snapshot.offset);
+                let shown_up_to = self.next_offset.replace(snapshot.offset).unwrap_or(snapshot.offset);
                 (self.snapshot_offset, self.needs_snapshot) = (Some(snapshot.offset), false);
-                if snapshot_offset == self.snapshot_offset {
+                if previous_snapshot == self.snapshot_offset {
                     return AttachAction::Show { data: snapshot.data, stderr: false, lost: 0 };
                 }
-                AttachAction::Draw { skipped: snapshot.offset.saturating_sub(shown), snapshot }
+                AttachAction::Draw { skipped: snapshot.offset.saturating_sub(shown_up_to), snapshot }
             }
             Some(Message::Query(query)) => AttachAction::Ask(query),
             Some(Message::Output(output)) => self.output(output),
@@ -174,6 +178,7 @@ impl Progress {
                 AttachAction::Nothing
             }
             Some(Message::Taken(taken)) => {
+                // The host acknowledges all input before this offset.
                 self.typing.taken(taken.offset);
                 AttachAction::Nothing
             }
@@ -195,9 +200,9 @@ impl Progress {
         let AttachOutput { mut data, offset, stderr } = output;
         let end = offset.saturating_add(data.len() as u64);
         let next = self.next_offset.unwrap_or(offset);
-        let shown = next.saturating_sub(offset).min(data.len() as u64);
+        let already_shown = next.saturating_sub(offset).min(data.len() as u64);
         // Bounded by the data's length, so it fits.
-        drop(data.split_to(usize::try_from(shown).unwrap_or(0)));
+        drop(data.split_to(usize::try_from(already_shown).unwrap_or(0)));
         self.next_offset = Some(next.max(end));
         if data.is_empty() {
             return AttachAction::Nothing;

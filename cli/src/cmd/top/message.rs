@@ -1,5 +1,7 @@
-//! The inputs and outputs of the `top` dashboard's state: a `Message` brings it data from the cluster or the result of a call, and an
-//! `Effect` asks the event loop to do something.
+//! The inputs and outputs of the `top` dashboard's state. A `Message` is an input: data from the cluster or the result of a call. An
+//! `Effect` is an output: it asks the event loop to do something.
+//!
+//! A pager is a view that scrolls through a long text. It has a number, so that a fetched text reaches the pager that asked for it.
 
 use stratavore_adapter::Kind;
 use stratavore_proto::v1::{
@@ -23,7 +25,9 @@ pub(super) enum Message {
     /// A new stream of runners has been opened. Its first `Runners` messages list all runners, and replace the known ones.
     RunnersBegin,
     Runners(WatchRunnersResponse),
+    /// The rows of the list of sessions.
     Sessions(Vec<Entry>),
+    /// The questions that coding agents have put to people.
     Questions(Vec<Question>),
     Budgets(Vec<Budget>),
     /// The spending of the last days, grouped by day and project.
@@ -46,6 +50,7 @@ pub(super) enum Message {
         id: String,
         response: Result<Box<GetQuestionResponse>, String>,
     },
+    /// The result of answering the question `id`.
     Answered {
         id: String,
         outcome: Outcome,
@@ -57,6 +62,7 @@ pub(super) enum Message {
 /// What a pager shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Content {
+    /// Why a runner was placed on its host, or why it still waits.
     Explanation,
     Logs,
     Conversation,
@@ -76,6 +82,7 @@ pub(super) enum Effect {
         content: Content,
         id: String,
     },
+    /// Fetches the full text of the question with this id.
     ReadQuestion(String),
     ReadProjects,
     Launch(Box<Launch>),
@@ -90,6 +97,7 @@ pub(super) enum Effect {
         runner: String,
         name: String,
     },
+    /// Moves a session to another host. With `now`, the agent's current turn is interrupted instead of awaited.
     Move {
         session: String,
         host: String,
@@ -103,7 +111,9 @@ pub(super) struct Launch {
     pub(super) project: String,
     pub(super) program: Kind,
     pub(super) command: Vec<String>,
+    /// The first message to the coding agent.
     pub(super) message: String,
+    /// Where the session's files come from.
     pub(super) workspace: Option<Workspace>,
 }
 

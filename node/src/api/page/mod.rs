@@ -35,7 +35,8 @@ impl Api {
         request: GetSessionCostsRequest,
     ) -> Result<GetSessionCostsResponse, ApiError> {
         let session = self.readable_session(&who, request.session).await?;
-        // For each model and way of paying: all usage, the part with estimated counts, and the part without a known price.
+        // The key is the model, and whether a subscription pays for it.
+        // The three sums are all usage, the part with estimated counts, and the part without a known price.
         let mut sums = BTreeMap::<(String, bool), [Usage; 3]>::new();
         self.raft.read(|state| {
             for reading in spending::meters(state, Some(&session.id)).flat_map(|meter| &meter.readings) {

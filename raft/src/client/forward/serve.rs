@@ -1,7 +1,7 @@
 //! The leader's end of a stream over which another node forwards proposals and reads.
 //!
 //! Every entry names an actor: the user, host or node on whose behalf it is made. A node may forward entries for itself, for hosts and
-//! users, and for another node that reports a new address through it. Whether the actor exists and is authorized is checked later, when
+//! users, and for another node whose address has changed. Whether the actor exists and is authorized is checked later, when
 //! the entry is applied. Entries of `Actor::System` come only from the leader's own background tasks, so they are refused here.
 
 use futures::future::BoxFuture;
@@ -36,10 +36,11 @@ pub(crate) const ANSWERS_BUFFERED: usize = 16;
 pub struct Caller(pub NodeId);
 
 type Answers = mpsc::Sender<Result<pb::ForwardResponse, Status>>;
+/// The requests that have been started and are not answered yet.
 type Pending = FuturesUnordered<BoxFuture<'static, pb::ForwardOutcome>>;
 
 /// Serves one stream until the peer ends it. Entries that are in flight at that time stay in the log, and their answers are dropped.
-/// `caller` is `None` on a port without certificates; the node id in each frame is then trusted.
+/// `caller` is `None` on a port without certificates; the node id in each request message (frame) is then trusted.
 pub(crate) async fn run(
     core: Core,
     caller: Option<Caller>,
@@ -142,6 +143,7 @@ fn check_sender(from: NodeId, entry: &Entry) -> Result<(), String> {
     Err(format!("node {from} may not speak for {}, it brought {}", entry.actor, entry.command.name()))
 }
 
+/// Answers a forwarded read with the log index that node `from` must have applied before it reads its own state.
 async fn read(core: &Core, from: NodeId) -> Outcome {
     let confirmed = async {
         let index = core.read_index().await?;
