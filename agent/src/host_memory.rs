@@ -11,7 +11,7 @@ use stratavore_proto::v1;
 
 use crate::host::meminfo_bytes;
 
-/// The most bytes that one percent of reserve amounts to: a large machine needs no larger margin for the same builds.
+/// One percent of reserve counts as at most this many bytes, because the same work needs no larger margin on a larger machine.
 const PERCENT_BYTES_MAX: u64 = 200 << 20;
 
 /// The score of the agent. Its shims, the processes that own the runners' terminals, use the same.
@@ -53,13 +53,14 @@ impl Memory {
         thresholds
             .into_iter()
             .find(|(divisor, _)| self.available < reserve / divisor)
-            .map_or(Level::Enough, |it| it.1)
+            .map_or(Level::Enough, |(_, level)| level)
     }
 }
 
 /// Reads the memory of a host.
 #[derive(Debug, Clone)]
 pub(crate) struct Gauge {
+    /// The directories of the control groups that are watched.
     groups: Vec<PathBuf>,
 }
 
@@ -80,6 +81,7 @@ impl Gauge {
         self.groups.iter().filter_map(|dir| of_group(dir, machine.total)).chain([machine]).collect()
     }
 
+    /// The host's total memory: that of the machine, or the smallest limit of a control group.
     pub(crate) fn total(&self) -> u64 {
         self.read().iter().map(|memory| memory.total).min().unwrap_or(0)
     }
@@ -106,16 +108,18 @@ fn of_group(dir: &Path, machine: u64) -> Option<Memory> {
     Some(Memory { total, available: total.saturating_sub(used) })
 }
 
-/// The file that counts the kernel's OOM kills in this control group, or in the smallest one around it that has a count.
+/// The file that counts the kernel's OOM kills in this control group, or in the smallest one around it that has a count. Without one, it is
+/// the file that counts them for the whole machine.
 pub(crate) fn oom_counter(group: Option<&Path>) -> PathBuf {
     let dirs = group.into_iter().flat_map(Path::ancestors);
     let mut files = dirs.flat_map(|dir| ["memory.events", "memory.oom_control"].map(|name| dir.join(name)));
     files.find(|file| file.exists()).unwrap_or_else(|| "/proc/vmstat".into())
 }
 
-/// The score that a runner starts with. Sessions are killed before other runners, since they can resume; so are runners of low
-/// priority.
+/// The score that a runner starts with. Sessions are killed before other runners, since they can resume. Runners of low priority are
+/// killed before those of high priority.
 pub(crate) fn score_of(start: &v1::RunnerStart) -> i32 {
+    // A session of the agent `command` runs a plain command and not a coding agent.
     let can_resume = start.session.as_ref().is_some_and(|session| session.agent != "command");
     if can_resume { session_score(start.priority) } else { COMMAND_SCORE - start.priority * PRIORITY_SCORE }
 }
@@ -130,6 +134,7 @@ pub(crate) fn set_score(pid: i32, score: i32) {
     fs::write(format!("/proc/{pid}/oom_score_adj"), score.to_string()).ok();
 }
 
+/// Lowers this process's score, so that the kernel kills runners before the agent.
 pub(crate) fn protect_agent() {
     set_score(rustix::process::getpid().as_raw_pid(), AGENT_SCORE);
 }

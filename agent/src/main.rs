@@ -1,11 +1,18 @@
-//! `stratavore-agent`: the supervisor of one host, and, as `stratavore-agent shim`, the owner of one runner.
+//! `stratavore-agent` supervises the runners of one host. The same executable also runs as the agent's helper processes, which its first
+//! argument selects:
+//!
+//! - A *shim* owns one runner's terminal and outlives the agent. The *zygote* forks the shims.
+//! - The *entry points* start the program of a coding session, or a command of `stratavore exec`.
+//! - The *hook* is what a coding agent calls to pass on a question for a person.
+//! - The *proxy* forwards the runners' requests to a model provider.
+//! - A *worker* accesses the files of a runner that has a Unix account of its own.
 
 use std::process::ExitCode;
 
 use stratavore_agent::sessions::{entrypoint, proxy, worker};
 
 fn main() -> ExitCode {
-    // Before anything else: a shim has no runtime, no log, no argument parser, and one thread.
+    // The helpers are selected before anything is set up, because a shim must have one thread, and no runtime, log or argument parser.
     let command = std::env::args_os().nth(1).unwrap_or_default();
     if command == "shim" {
         stratavore_agent::shim::main();

@@ -23,7 +23,7 @@ const BLOCKING_THREADS_MAX: usize = 16;
 /// The fewest threads that the agent needs: the workers, one for logging and one for file I/O.
 const THREADS_MIN: usize = WORKERS + 2;
 
-/// When root runs a command on another user's data directory, new files are given to the owner of this file.
+/// When root runs a command on another user's data directory, `owner::keeping` gives the new files to the owner of this file.
 const IDENTITY_FILE: &str = "agent.json";
 
 /// Runs the program with the process's arguments. The internal `shim` command is handled before this: see [`crate::shim`].
@@ -41,6 +41,7 @@ pub fn main() -> ExitCode {
             if !output.is_empty() {
                 let _closed = writeln!(std::io::stdout(), "{output}");
             }
+            // `finish` writes its argument as the last text of the log, and flushes the log.
             log::finish("");
             ExitCode::SUCCESS
         }
@@ -51,6 +52,7 @@ pub fn main() -> ExitCode {
     }
 }
 
+/// Runs the command, and returns the text to print on stdout.
 fn execute(arguments: Arguments) -> Result<String, Failure> {
     let format = arguments.log_format;
     match arguments.command {
@@ -82,6 +84,7 @@ fn init_quiet_log(format: Option<LogFormat>) -> Result<(), Failure> {
     log::init(&options).map_err(|error| Failure::of(Code::Usage, &error, ""))
 }
 
+/// Loads the configuration of the `run` command, and sets up logging from it.
 fn configure(args: &Run, format: Option<LogFormat>) -> Result<AgentConfig, Failure> {
     let sources = Sources::new(args.config.clone()).flag("--log-format", "log.format", format);
     let loaded = stratavore_settings::load::<AgentConfig>(sources).map_err(|error| {

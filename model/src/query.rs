@@ -24,11 +24,11 @@ use crate::time::Millis;
 /// The most candidates that an error message lists.
 const CANDIDATES_SHOWN: usize = 5;
 
-/// Minimum prefix of a session id that names a runner: a mistyped short one must not match.
+/// The shortest prefix of a session id that is accepted in place of a runner. With a shorter one, a typo could match by accident.
 const SESSION_PREFIX_MIN: usize = 8;
 
-/// The runner that `text` means: an id, the name of a live runner, the newest ended one of that name, or a prefix that
-/// only one id has.
+/// Finds the runner that `text` means. It tries, in this order: a runner id, the name of a live runner, the name of an ended runner (the
+/// newest wins), a prefix that only one runner id has, and the id of a session.
 ///
 /// # Errors
 /// `runner_not_found`, or `runner_ambiguous` with the candidates.
@@ -130,7 +130,7 @@ pub fn resolve_host<'a>(state: &'a State, text: &str) -> Result<&'a HostRecord, 
     }
 }
 
-/// What a host must do with one epoch.
+/// What a host must do with one epoch of a runner.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DesiredWant {
     Run,
@@ -181,6 +181,7 @@ fn desired_entry(runner: &RunnerRecord) -> Option<DesiredRunner> {
         (true, _) => DesiredWant::Gone,
         (false, Want::Run) => DesiredWant::Run,
         (false, Want::Stop { force }) => {
+            // A parked session is stopped to free its host, and resumes later. An overdue runner has exceeded `--max-runtime`.
             let reason = if runner.restart_wanted && runner.marks.parked.is_some() {
                 crate::parking::PARKED
             } else if runner.restart_wanted {
@@ -202,7 +203,7 @@ pub struct RunnerFilter {
     /// Ids, unique id prefixes or names; empty selects any. A runner that is named here is selected even if it has ended.
     pub runners: Vec<String>,
     pub project: Option<ProjectName>,
-    /// Empty = any.
+    /// Empty selects any state.
     pub states: Vec<ShownState>,
     pub include_ended: bool,
 }
@@ -210,11 +211,14 @@ pub struct RunnerFilter {
 /// A filter whose names have been looked up.
 #[derive(Debug, Clone)]
 pub struct ResolvedFilter {
+    /// `None` selects any runner.
     ids: Option<BTreeSet<RunnerId>>,
     project: Option<ProjectName>,
     states: Vec<ShownState>,
     include_ended: bool,
+    /// If set, an ended runner is selected only if it ended after this time.
     ended_after: Option<Millis>,
+    /// Only runners of projects that these roles may view are selected.
     caller_roles: Roles,
 }
 
@@ -229,10 +233,10 @@ impl RunnerFilter {
         }
         let ids = self.runners.iter().map(|text| resolve_runner(state, text).map(|runner| runner.id));
         let ids = ids.collect::<Result<BTreeSet<_>, _>>()?;
-        let ended_asked =
+        let names_ended_state =
             self.states.iter().any(|s| matches!(s, ShownState::Terminated | ShownState::Failed));
         Ok(ResolvedFilter {
-            include_ended: self.include_ended || ended_asked || !ids.is_empty(),
+            include_ended: self.include_ended || names_ended_state || !ids.is_empty(),
             ids: (!ids.is_empty()).then_some(ids),
             project: self.project.clone(),
             states: self.states.clone(),
@@ -273,7 +277,7 @@ impl ResolvedFilter {
         Self { ended_after: time, ..self.clone() }
     }
 
-    /// One page by id: at most `limit` runners after `after`.
+    /// Returns one page of the selected runners, ordered by id: at most `limit` runners whose id is greater than `after`.
     #[must_use]
     pub fn page<'a>(&self, state: &'a State, after: Option<RunnerId>, limit: usize) -> Vec<&'a RunnerRecord> {
         let later = |id: RunnerId| after.is_none_or(|after| id > after);
@@ -281,6 +285,7 @@ impl ResolvedFilter {
             let named = ids.iter().filter(|id| later(**id)).filter_map(|id| state.runner(*id));
             return named.filter(|runner| self.matches(runner)).take(limit).collect();
         }
+        // Without `after`, begin at the smallest possible id.
         let first = after.unwrap_or_else(|| RunnerId::from_random([0; RunnerId::LENGTH]));
         if let (Some(project), false) = (&self.project, self.include_ended) {
             let of_project = state.runners_of_from(project, first).filter(|runner| later(runner.id));
@@ -326,7 +331,8 @@ pub enum Admission {
     Unknown,
 }
 
-/// Checks a key. Nodes call this in every TLS handshake, and for open connections after every change of the state.
+/// Checks a public key, given as its hash `spki`. Nodes call this in every TLS handshake, and for open connections after every
+/// change of the state.
 #[must_use]
 pub fn admission(state: &State, spki: &SpkiHash, identity: &Actor) -> Admission {
     match state.key(spki) {

@@ -1,5 +1,5 @@
 //! The roles of users, and the role that each command requires. A role applies to the whole cluster or to one project, and includes the
-//! lower roles. `god` is an operator's reason for exempting a runner from quotas and budgets, and is empty for other runners.
+//! lower roles.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -76,7 +76,7 @@ impl Roles {
         self.has(role, None) || self.projects.values().any(|held| *held >= role)
     }
 
-    /// Whether these allow all that `other` does.
+    /// Whether these roles allow everything that `other` allows.
     #[must_use]
     pub fn include(&self, other: &Self) -> bool {
         self.global >= other.global
@@ -144,6 +144,8 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
     };
     let require_for_session =
         |id| state.session(id).map_or(Ok(()), |session| roles.require(Developer, Some(&session.project)));
+    // A raised priority needs an operator, and so does an exemption from quotas and budgets. `spec.god` holds the reason for such an
+    // exemption, and is empty for ordinary runners.
     let require_for_launch = |launch: &Launch| match launch.spec.priority {
         ..=0 if launch.spec.god.is_empty() => roles.require(Developer, Some(&launch.project)),
         _ => roles.require(Operator, None),
@@ -152,7 +154,9 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
         |scope| roles.require(Operator, crate::spending::project_of(state, scope).as_ref());
     match command {
         Command::UseTerminal(_) | Command::RegisterKey(_) => Ok(()),
+        // A secret without a project is the person's own.
         Command::SetSecret(secret) if secret.project.is_none() => Ok(()),
+        // Anybody may create a link that admits a browser of their own, and revoke their own links and browsers.
         Command::CreateBearer(link) if link.roles.is_none() => Ok(()),
         Command::AdmitDevice(_) => Ok(()),
         Command::RevokeBearer(own) if state.key(&own.key).is_some_and(|key| key.identity == *actor) => Ok(()),
@@ -169,10 +173,10 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
             state.policy(&target.id).map_or(Ok(()), |row| roles.require(Developer, row.project.as_ref()))
         }
         Command::AddChannel(_) if !roles.has_in_any_project(Developer) => Err(roles.refusal(Developer, "")),
-        // What a channel may receive is checked at each delivery, against the owner's roles at that time.
+        // What a notification channel may receive is checked at each delivery, against the owner's roles at that time.
         Command::AddChannel(_) => Ok(()),
         Command::RemoveChannel(target) if *actor == Actor::User(target.owner.clone()) => Ok(()),
-        // More weight comes at the expense of the other projects.
+        // A larger weight in scheduling comes at the expense of the other projects.
         Command::UpdateProject(update) if update.weight.is_some() => roles.require(Operator, None),
         Command::CreateProject(_) | Command::SetSecret(_) => roles.require(Developer, command.project()),
         Command::Kill(kill) => match &kill.selector {

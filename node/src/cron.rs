@@ -1,4 +1,4 @@
-//! The next occurrence of a cron pattern.
+//! Computes the next occurrence of a cron pattern, for scheduled launches.
 
 use croner::parser::{CronParser, FixedTimeRule};
 use jiff::Timestamp;
@@ -11,7 +11,7 @@ const PATTERN_BYTES_MAX: usize = 256;
 
 /// The first time after `now` that matches `pattern` in the time zone `zone`, or `None` if there is none.
 pub fn next(pattern: &str, zone: &str, now: Millis) -> Result<Option<Millis>, Rejected> {
-    let wrong = |why: String| {
+    let bad_pattern = |why: String| {
         Rejected::bad_argument(
             "cron",
             format!("that is no cron pattern: {why}"),
@@ -19,15 +19,16 @@ pub fn next(pattern: &str, zone: &str, now: Millis) -> Result<Option<Millis>, Re
         )
     };
     if pattern.len() > PATTERN_BYTES_MAX {
-        return Err(wrong(format!("it has more than {PATTERN_BYTES_MAX} bytes")));
+        return Err(bad_pattern(format!("it has more than {PATTERN_BYTES_MAX} bytes")));
     }
     // Handle daylight saving time as Vixie cron does: a fixed time of day fires once on the day of a change,
     // and a pattern with a wildcard keeps its interval.
     let parser = CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard).build();
-    let cron = parser.parse(pattern).map_err(|error| wrong(error.to_string()))?;
+    let cron = parser.parse(pattern).map_err(|error| bad_pattern(error.to_string()))?;
     let zone = time_zone::find(zone)?;
     let now = Timestamp::from_second(id::millis(now) / 1000).ok().map(|now| now.to_zoned_datetime(zone));
-    let next = now.and_then(|now| cron.find_next_occurrence(&now, false).ok());
+    let includes_now = false;
+    let next = now.and_then(|now| cron.find_next_occurrence(&now, includes_now).ok());
     Ok(next.and_then(|next| u64::try_from(next.timestamp().as_millisecond()).ok()).map(Millis))
 }
 

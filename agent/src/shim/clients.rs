@@ -14,6 +14,7 @@ use crate::clock::boottime_ms;
 const CLIENTS_MAX: usize = 256;
 
 impl Shim {
+    /// Handles a poll event of the client at `index`: sends what is queued for it, and executes the requests that have arrived.
     pub(super) fn serve_client(&mut self, index: usize, readable: bool, writable: bool) {
         let Some(client) = self.clients.get_mut(index) else { return };
         if writable {
@@ -27,6 +28,7 @@ impl Shim {
         }
     }
 
+    /// Accepts all waiting connections. Those of other Unix users than ours and root, and those over the limit, are closed at once.
     pub(super) fn accept(&mut self, listener: &Listeners) {
         while let Ok((stream, _)) = listener.accept() {
             if !super::is_allowed(&stream)
@@ -42,12 +44,13 @@ impl Shim {
 
     /// Queues as much as each viewer has capacity for, and sends what is queued.
     pub(super) fn serve_viewers(&mut self) {
-        let (end, snapshots) = (self.log.end(), self.screen.is_some());
+        let (log_end, has_screen) = (self.log.end(), self.screen.is_some());
         for index in 0..self.clients.len() {
             self.send_input_count(index);
             self.clients[index].flush();
             loop {
-                match self.clients[index].refill(end, snapshots) {
+                // `refill` queues output from the log, and returns what else the viewer needs.
+                match self.clients[index].refill(log_end, has_screen) {
                     ViewerNeed::Snapshot => {
                         let frame = self.snapshot_frame(index);
                         self.clients[index].snapshot(frame);
@@ -65,13 +68,14 @@ impl Shim {
         }
     }
 
+    /// Builds a snapshot for the viewer at `index`. A runner without a terminal has no screen, and gets an empty `DONE` frame instead.
     fn snapshot_frame(&mut self, index: usize) -> Vec<u8> {
         let offset = self.log.end();
         let Some(screen) = &self.screen else { return wire::raw_frame(kind::DONE, &[]) };
         let data = screen.snapshot().into();
         let size = Some(wire::size(screen.size()));
-        let wanted = std::mem::take(&mut self.clients[index].wants_scrollback);
-        let scrollback = if wanted { screen.scrollback() } else { Vec::new() }.into();
+        let wants_scrollback = std::mem::take(&mut self.clients[index].wants_scrollback);
+        let scrollback = if wants_scrollback { screen.scrollback() } else { Vec::new() }.into();
         wire::frame(kind::SNAPSHOT, &stratavore_proto::v1::AttachSnapshot { data, offset, size, scrollback })
     }
 
@@ -86,15 +90,16 @@ impl Shim {
     }
 
     pub(super) fn drop_closed_clients(&mut self) {
-        let before = self.clients.iter().filter(|client| client.viewer.is_some()).count();
+        let viewers_before = self.clients.iter().filter(|client| client.viewer.is_some()).count();
         let driver = self.driver;
         self.clients.retain(|client| !client.dead);
-        if self.clients.iter().filter(|client| client.viewer.is_some()).count() == before {
+        if self.clients.iter().filter(|client| client.viewer.is_some()).count() == viewers_before {
             return;
         }
         if driver.is_some_and(|id| self.clients.iter().all(|client| client.id != id)) {
             self.set_driver(None);
         }
+        // Schedule the release of memory that is no longer needed.
         self.idle_cleanup_at = Some(boottime_ms() + IDLE_CLEANUP_MS);
         self.notify_watchers();
         self.serve_viewers();

@@ -6,10 +6,15 @@ const FAILURE_BYTES: usize = 8;
 /// The step at which a command failed to start, as sent over the report pipe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum StartStep {
+    /// Creating the runner's Linux namespaces.
     Namespace,
+    /// Connecting the process to its terminal.
     Terminal,
+    /// Changing to the working directory.
     Workdir,
+    /// Executing the program.
     Program,
+    /// Switching to the runner's Unix account.
     Account,
 }
 

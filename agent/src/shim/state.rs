@@ -1,6 +1,6 @@
 //! Builds a runner's status report: its state, its exit status, and a revision number, `rev`, that rises with each change of state.
-//! This file is part of the *shim*, the process that owns one runner's terminal and outlives the agent. That is why the revisions are
-//! counted here (rule P15 in docs/protocol.md). This module reads no clock: times are passed in.
+//! This file is part of the *shim*, the process that owns one runner's terminal and outlives the agent. Revisions are counted in the shim
+//! so that they survive a restart of the agent (rule P15 in docs/protocol.md). This module reads no clock: times are passed in.
 
 use stratavore_proto::v1;
 
@@ -18,6 +18,7 @@ pub struct State {
 /// counts the output that could not be logged.
 #[derive(Debug, Default)]
 pub struct Outcome {
+    /// The exit status and resource usage of the runner's command; `None` if it could not be killed.
     pub ended: Option<ProcessExit>,
     pub oom_killed: bool,
     pub leftovers: Vec<String>,
@@ -42,9 +43,9 @@ impl State {
         &self.record
     }
 
-    /// Records that the command is running as pid `command`. `fence` names the mechanism that contains its processes.
-    pub fn running(&mut self, fence: &str, started_at_unix_ms: i64, command: i32) {
-        let (pid, fence) = (u32::try_from(command).unwrap_or(0), fence.to_owned());
+    /// Records that the command is running. `fence` names the mechanism that keeps its processes together, so that all can be killed.
+    pub fn running(&mut self, fence: &str, started_at_unix_ms: i64, command_pid: i32) {
+        let (pid, fence) = (u32::try_from(command_pid).unwrap_or(0), fence.to_owned());
         self.advance(v1::RunnerState::Running, |observation| {
             observation.pid = pid;
             observation.fence = fence;
@@ -78,7 +79,8 @@ impl State {
         let detail = message[..message.floor_char_boundary(super::exit::MESSAGE_BYTES_MAX)].to_owned();
         self.record.message = message;
         let exit = v1::Exit { reason: reason.to_owned(), detail, ..Default::default() };
-        self.end(v1::RunnerState::Failed, exit, 0, wall_ms);
+        let log_end = 0;
+        self.end(v1::RunnerState::Failed, exit, log_end, wall_ms);
     }
 
     /// Records the runner's end. `log_end` is the total number of bytes of its output.
@@ -86,25 +88,25 @@ impl State {
         self.record.dropped_bytes = outcome.dropped_bytes;
         let code = outcome.ended.and_then(|ended| ended.code());
         let signal = outcome.ended.and_then(|ended| ended.signal());
-        let was_killed = outcome.ended.is_some_and(|ended| ended.was_killed());
+        let got_sigkill = outcome.ended.is_some_and(|ended| ended.was_killed());
         let reason = match &self.stop_reason {
             Some(reason) => reason.clone(),
-            None if outcome.oom_killed && (signal.is_some() || was_killed) => "oom".into(),
+            None if outcome.oom_killed && (signal.is_some() || got_sigkill) => "oom".into(),
             None if signal.is_some() => "signaled".into(),
             None if code.is_some() => "exited".into(),
             None => "unkillable".into(),
         };
         let state = if reason == "oom" { v1::RunnerState::Failed } else { v1::RunnerState::Terminated };
-        let usage = outcome.ended;
+        let process_exit = outcome.ended;
         let exit = v1::Exit {
             code,
             signal,
             reason,
-            core_dumped: usage.is_some_and(|ended| ended.core_dumped()),
+            core_dumped: process_exit.is_some_and(|ended| ended.core_dumped()),
             oom_killed: outcome.oom_killed,
-            user_cpu_ms: usage.map_or(0, |ended| ended.user_us / 1000),
-            system_cpu_ms: usage.map_or(0, |ended| ended.system_us / 1000),
-            max_rss_bytes: usage.map_or(0, |ended| ended.max_rss_bytes),
+            user_cpu_ms: process_exit.map_or(0, |ended| ended.user_us / 1000),
+            system_cpu_ms: process_exit.map_or(0, |ended| ended.system_us / 1000),
+            max_rss_bytes: process_exit.map_or(0, |ended| ended.max_rss_bytes),
             leftovers: outcome.leftovers,
             detail: String::new(),
         };
@@ -149,6 +151,7 @@ mod tests {
         state.record.observation.as_ref().unwrap()
     }
 
+    /// `status` is a raw wait status: a signal number, or an exit code shifted left by eight bits.
     fn outcome(status: i32) -> Outcome {
         let ended = ProcessExit { status, user_us: 5000, system_us: 0, max_rss_bytes: 4096 };
         Outcome { ended: Some(ended), ..Default::default() }

@@ -7,6 +7,9 @@
 //!
 //! Before it starts a runner, the agent records a *start intent*: it creates the runner's directory and syncs the index to disk. Then
 //! it spawns the *shim*, the process that owns the runner's terminal. An epoch is *settled* once the cluster has acknowledged its end.
+//!
+//! `Core` is the supervisor's state. The functions here do no I/O: they change the core and append the work to be done to `out`.
+//! `core.seen` is the highest index of any set so far, and `core.dirty` has the runners whose report must be sent again.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -40,8 +43,8 @@ pub(super) fn on_desired(core: &mut Core, desired: v1::Desired, out: &mut Effect
     let stale = index < core.seen;
     let mut set = core.partial.take().unwrap_or_default();
     for mut order in desired.runners {
-        // `ran` says that the cluster has seen this epoch running here. A set that is older than one already applied is not trusted on
-        // that.
+        // `ran` says that the cluster has seen this epoch running here. The flag is ignored in a set that is older than one already
+        // applied.
         order.ran &= !stale;
         match RunnerKey::from_wire(&order.runner, order.epoch.as_ref()) {
             Ok(key) => {
@@ -74,6 +77,7 @@ pub(super) fn on_desired(core: &mut Core, desired: v1::Desired, out: &mut Effect
 /// The frames of a desired set that have arrived so far.
 #[derive(Debug, Default)]
 pub(super) struct PartialSet {
+    /// The epochs that these frames list.
     listed: BTreeSet<RunnerKey>,
     /// The runners to start. Their directories are created with the last frame, because only then may the set's index be synced to
     /// disk.
@@ -90,6 +94,7 @@ pub(super) fn drop_partial(core: &mut Core) {
     }
 }
 
+/// Handles one order. `full` says that it is part of a full set. A runner that is to start is added to `intents`.
 fn on_order(
     core: &mut Core,
     key: RunnerKey,

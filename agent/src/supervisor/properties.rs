@@ -12,27 +12,37 @@ use super::world::{Dir, World};
 use super::{Effect, HaltCause};
 use crate::epoch::RunnerKey;
 
-/// One step of a test. A `usize` selects a runner, or gives a count. `Push` delivers a set, and `Exchange` delivers the host's reports
-/// and their acknowledgements.
+/// One step of a test.
 #[derive(Debug, Clone)]
 enum Action {
     Launch,
+    /// The cluster wants the selected runner stopped or gone. The flag forces the stop.
     Want(usize, v1::Want, bool),
+    /// Delivers a set that is not full.
     Push,
     PushFull,
+    /// Delivers the first frame of a full set. Then either the connection breaks or a complete set follows.
     PushPart(usize),
+    /// Carries out this many of the supervisor's pending effects.
     Step(usize),
+    /// The selected runner exits by itself.
     Exit(usize),
+    /// Delivers the host's reports and their acknowledgements.
     Exchange,
     Connect,
     Disconnect,
+    /// Saves the current full set, so that `PushSavedSet` can deliver it late, as a lagging node would.
     SaveSet,
     PushSavedSet,
     Crash,
     CrashWhileRecordingIntents,
+    /// The flag says whether directories that were not synced are lost.
     CutPower(bool),
+    /// The flag says whether the disk is full from now on.
     Disk(bool),
+    /// The flag says whether starts fail from now on.
     FailStarts(bool),
+    /// One second passes.
     Tick,
 }
 
@@ -78,11 +88,12 @@ fn play(world: &mut World, action: Action) {
             world.deliver(FromNode::Desired(desired));
         }
         Action::PushPart(n) => {
-            let mut part = world.desired(true);
+            let full = true;
+            let mut part = world.desired(full);
             part.runners.truncate(n % (part.runners.len() + 1));
             part.more = true;
             world.deliver(FromNode::Desired(part));
-            let whole = world.desired(true);
+            let whole = world.desired(full);
             if n % 3 == 0 {
                 world.disconnect();
             } else {
@@ -115,7 +126,8 @@ fn play(world: &mut World, action: Action) {
                 _ => None,
             });
             if let Some((keys, seen)) = record_intents {
-                world.record_intents(keys, seen, false);
+                let synced = false;
+                world.record_intents(keys, seen, synced);
                 world.crash();
             }
         }

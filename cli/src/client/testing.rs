@@ -123,6 +123,7 @@ impl CuttableProxy {
     }
 }
 
+/// An accepted TLS connection. The wrapper exists to implement `Connected`, which the tonic server requires.
 struct Accepted(TlsStream<TcpStream>);
 
 impl Connected for Accepted {

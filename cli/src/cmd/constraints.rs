@@ -55,6 +55,7 @@ impl ConstraintArgs {
     }
 }
 
+/// Parses `NAME=N`.
 pub(super) fn parse_amount(text: &str) -> std::result::Result<(String, u64), String> {
     let pair = text
         .split_once('=')
@@ -62,6 +63,7 @@ pub(super) fn parse_amount(text: &str) -> std::result::Result<(String, u64), Str
     pair.ok_or_else(|| "write it as NAME=N with a whole number, such as gpu=2".to_owned())
 }
 
+/// Parses `NAME=N`, or a bare `NAME`, which means one unit.
 fn parse_amount_or_one(text: &str) -> std::result::Result<(String, u64), String> {
     if text.contains('=') { parse_amount(text) } else { Ok((text.to_owned(), 1)) }
 }
@@ -96,12 +98,13 @@ pub(super) async fn cluster_resources(
     request_id: Option<Uuid>,
     amounts: Vec<(String, u64)>,
 ) -> Result<ExitCode> {
-    let shared = match amounts.is_empty() {
-        true => read::hosts(app, false, false).await?.shared,
+    let (include_removed, allow_stale) = (false, false);
+    let resources = match amounts.is_empty() {
+        true => read::hosts(app, include_removed, allow_stale).await?.shared,
         false => set_resources(app, None, request_id, amounts).await?.shared,
     };
-    view::host::print_shared(app.output(), &shared)?;
-    if shared.is_empty() && app.output() == Output::Table {
+    view::host::print_shared(app.output(), &resources)?;
+    if resources.is_empty() && app.output() == Output::Table {
         view::print_message("the cluster shares no resources; next: stratavore cluster resources NAME=N");
     }
     OK

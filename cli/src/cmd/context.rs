@@ -54,6 +54,7 @@ pub(crate) enum ContextCommand {
     },
 }
 
+/// A context as `context list` prints it, without its certificates and key.
 #[derive(Debug, Serialize)]
 struct ContextJson {
     name: String,
@@ -87,7 +88,8 @@ pub(crate) fn run(app: &App, args: ContextArgs) -> Result<ExitCode> {
         }
         Some(ContextCommand::Add { name, from, replace, keep_current }) => {
             let context = read_single(&from)?;
-            add(&file, &name, context, replace, !keep_current)?;
+            let make_current = !keep_current;
+            add(&file, &name, context, replace, make_current)?;
             view::print_message(&format!("added context {name}"));
         }
     }

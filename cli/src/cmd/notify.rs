@@ -1,6 +1,8 @@
 //! The `notify` command, which manages a person's notification channels. A channel is one destination for messages, such as a
 //! webhook or a Telegram chat. Keys and passwords are read from a prompt or from stdin, never from arguments, which other users
 //! could see.
+//!
+//! The parameter `channel` of each `call` closure is the gRPC connection, and not a notification channel.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -218,7 +220,8 @@ async fn add(app: &App, args: AddArgs) -> Result<()> {
     };
     let added = Box::pin(client.mutate("add the channel", None, call)).await?;
     let generated_secret = makes_secret.then_some(request.token.as_str());
-    view::channel::print(app.output(), added.channel.as_slice(), false, generated_secret)?;
+    let show_owner = false;
+    view::channel::print(app.output(), added.channel.as_slice(), show_owner, generated_secret)?;
     added.notes.iter().for_each(|note| view::print_message(&format!("note: {note}")));
     if let Some(channel) = added.channel {
         if channel.text == "full" {

@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 
+/// The request for the device attributes. The reply has the form `ESC [ ? digits and semicolons c`.
 const DEVICE_ATTRIBUTES: &[u8] = b"\x1b[c";
 
 /// A terminal that leaves this many queries unanswered is sent no more.
@@ -37,8 +38,9 @@ impl Answers {
 
     /// Returns the input without the replies to our own requests for the device attributes.
     pub(crate) fn filter(&mut self, input: &[u8]) -> Vec<u8> {
-        let mut rest = Vec::with_capacity(input.len());
+        let mut kept = Vec::with_capacity(input.len());
         for &byte in input {
+            // The number of held bytes says which part of a reply comes next.
             match (self.held.len(), byte) {
                 (1, b'[') | (2, b'?') | (3..ANSWER_BYTES_MAX, b'0'..=b'9' | b';') => self.held.push(byte),
                 (3.., b'c') => {
@@ -46,17 +48,17 @@ impl Answers {
                     self.last_answered = self.pending.pop_front();
                 }
                 _ => {
-                    rest.append(&mut self.held);
-                    if byte == 0x1b && !self.pending.is_empty() { &mut self.held } else { &mut rest }
+                    kept.append(&mut self.held);
+                    if byte == 0x1b && !self.pending.is_empty() { &mut self.held } else { &mut kept }
                         .push(byte);
                 }
             }
         }
         // A lone ESC is probably the Escape key, which must not be delayed.
         if self.held.len() == 1 {
-            rest.append(&mut self.held);
+            kept.append(&mut self.held);
         }
-        rest
+        kept
     }
 }
 

@@ -1,5 +1,6 @@
-//! The replicated command `CreateBearer`, behind `stratavore token create --role api` and `stratavore ui --phone`. A bearer is a secret
-//! that replaces a client certificate: an API token, the cookie of an admitted browser (a device), or a one-time link that admits a device.
+//! The replicated command `CreateBearer`, behind `stratavore token create --role api` and `stratavore ui --phone`. A *bearer* is a
+//! secret that replaces a client certificate. There are three kinds: an API token, the cookie of a device, and a one-time link that admits
+//! a device. A *device* is a browser that may use the cluster's web page.
 
 use std::sync::Arc;
 
@@ -18,13 +19,14 @@ use crate::role::Roles;
 use crate::row::{Row, RowKey};
 use crate::tx::Tx;
 
-/// With roles, creates an API token that acts as the new user `api-ID`; without, a link that admits a device of the caller.
+/// If `roles` is set, creates an API token that acts as the new user `api-ID`. Otherwise creates a link that admits a device of the
+/// caller.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct CreateBearer {
     /// The hash under which the secret is registered; see [`crate::bearer::key_of`].
     pub key: SpkiHash,
     pub roles: Option<Arc<Roles>>,
-    /// A token's lifetime; 0 = the default.
+    /// A token's lifetime. 0 selects the default.
     pub ttl_ms: u64,
     /// The name of the device that the link will admit.
     pub name: String,
@@ -87,6 +89,7 @@ impl CreateBearer {
         }
     }
 
+    /// Creates the user as whom an API token acts.
     fn add_user(&self, tx: &mut Tx<'_>, roles: &Arc<Roles>) -> Result<Actor, Rejected> {
         let id = id_of(&self.key);
         let name: UserName = format!("api-{id}").parse().map_err(|error| Rejected::bad_name("id", &error))?;
@@ -113,9 +116,9 @@ impl CreateBearer {
             return Err(Rejected::bad_argument("name", message, "choose another"));
         }
         let (person, now) = (tx.actor.clone(), tx.now());
-        let own = tx.state().keys_of(&person).filter(|key| key.bearer.is_some());
+        let bearers = tx.state().keys_of(&person).filter(|key| key.bearer.is_some());
         let (valid, mut invalid): (Vec<_>, Vec<_>) =
-            own.cloned().partition(|key| key.valid_bearer(now).is_some());
+            bearers.cloned().partition(|key| key.valid_bearer(now).is_some());
         if valid.len() >= DEVICES_MAX {
             let message = format!("you have {DEVICES_MAX} devices and unused links");
             return Err(Rejected::new(Code::TooMany, message, "remove some: `stratavore users devices`"));

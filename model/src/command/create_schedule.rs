@@ -20,8 +20,11 @@ pub struct CreateSchedule {
     pub id: String,
     /// The launch to repeat. Its runner ids are ignored; only their number is used.
     pub launch: Launch,
+    /// The cron pattern, or empty for a launch that happens only once.
     pub cron: String,
+    /// The time zone in which `cron` is read.
     pub time_zone: String,
+    /// When the first launch is due.
     pub first_at: Millis,
 }
 
@@ -57,6 +60,7 @@ impl CommandHandler for CreateSchedule {
                 next,
             ));
         }
+        // This only validates the launch. The schedule stores the spec without the project's defaults.
         self.launch.complete_spec(tx, known_project(tx.state(), &project)?)?;
         if tx.state().schedules().len() >= SCHEDULES_MAX {
             let message = format!("there are {SCHEDULES_MAX} schedules, the most that a cluster holds");

@@ -1,5 +1,5 @@
-//! The replicated command `DrainHost`, behind `stratavore hosts drain`. It cordons a host and moves its `stop` runners away. A runner
-//! launched with `--on-disconnect stop` may be restarted elsewhere; one with `keep` must not be.
+//! The replicated command `DrainHost`, behind `stratavore hosts drain`. It cordons a host, which closes it to new runners, and moves
+//! runners away. A `stop` runner, one launched with `--on-disconnect stop`, may be restarted elsewhere. A `keep` runner must not be.
 
 use serde::Serialize;
 
@@ -41,15 +41,18 @@ impl CommandHandler for DrainHost {
         }
         let movable = tx.state().runners_on(id).filter(|runner| may_move(runner));
         let movable: Vec<_> = movable.cloned().collect();
+        let force = false;
         for runner in movable {
-            ask_to_stop(tx, runner, false, AfterStop::Move);
+            ask_to_stop(tx, runner, force, AfterStop::Move);
         }
         Ok(Success::host(id))
     }
 }
 
-/// This uses the policy that the launch requested. A host that cannot guarantee to kill its runners runs them all as `keep`, but an orderly
-/// stop does not need that guarantee.
+/// Whether a drain moves this runner. A pinned runner, whose launch named its host, stays.
+///
+/// This uses the policy that the launch requested, and not the one in effect. A host that cannot guarantee to kill its runners runs them
+/// all as `keep`, but an orderly stop does not need that guarantee.
 fn may_move(runner: &RunnerRecord) -> bool {
     runner.state.is_placed()
         && runner.want == Want::Run

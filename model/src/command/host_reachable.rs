@@ -1,6 +1,8 @@
 //! The replicated command `HostReachable`, which the leader proposes when an unreachable host renews its lease again (rule P7 in
-//! docs/protocol.md). Its runners are then no longer shown as lost. A host epoch is the period from a host's admission until it reboots or
-//! is fenced. A fence declares the runners of a silent host dead.
+//! docs/protocol.md). The host's runners are then no longer shown as lost.
+//!
+//! A host renews its *lease* regularly to show that it is alive. If it stays silent for too long, the leader *fences* it: it declares the
+//! host's runners dead. A *host epoch* is the period from a host's admission until it reboots or is fenced.
 
 use super::host_unreachable::host_with_epoch;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
@@ -40,14 +42,14 @@ impl CommandHandler for HostReachable {
     }
 }
 
-/// Adds the extension of a current cluster maintenance to the lease of a host that has become reachable (rule P13). This is not done
-/// earlier, because the host received no extension while it was silent, and its fence must not be delayed.
+/// Leases are extended while the cluster is in maintenance (rule P13). This records the current extension for a host that has become
+/// reachable. It is not recorded earlier, because the host received no extension while it was silent, and its fence must not be delayed.
 pub(super) fn with_maintenance_extension(tx: &Tx<'_>, lease: HostLease) -> HostLease {
     if !tx.state().is_at(VERSION_6) {
         return lease;
     }
-    let widening = tx.state().cluster().map_or(0, |cluster| cluster.maintenance_extension_ms(tx.now()));
-    HostLease { widened_ms: lease.widened_ms.max(widening), ..lease }
+    let extension_ms = tx.state().cluster().map_or(0, |cluster| cluster.maintenance_extension_ms(tx.now()));
+    HostLease { widened_ms: lease.widened_ms.max(extension_ms), ..lease }
 }
 
 #[cfg(test)]

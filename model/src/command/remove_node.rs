@@ -38,7 +38,7 @@ impl CommandHandler for RemoveNode {
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let node = tx.state().node(self.node).filter(|node| !node.removed);
         let Some(node) = node.cloned() else {
-            if self.waits_for_restore(tx) {
+            if self.is_reserved_for_restore(tx) {
                 self.revoke(tx);
                 tx.event(EventKind::NodeRemoved, &format!("node {}, which was reserved", self.node));
                 return Ok(Success::done(Reply::Node(self.node)));
@@ -59,8 +59,9 @@ impl CommandHandler for RemoveNode {
 }
 
 impl RemoveNode {
-    /// Revokes the node's keys. The node still knows the CA's key, so a removal by a user also asks for a new CA. A recovery or restore
-    /// does not: the nodes that it drops may still run, and people must be able to reach both clusters (rule P1).
+    /// Revokes the node's keys. The node still knows the CA's key, so a removal by a user also marks the CA as one to replace.
+    /// A removal during a recovery or restore does not. The nodes that are dropped then may still run as the old cluster, and people must
+    /// be able to reach both the old and the new one (rule P1).
     fn revoke(&self, tx: &mut Tx<'_>) {
         revoke_keys(tx, &Actor::Node(self.node));
         if matches!(tx.actor, Actor::User(_)) {
@@ -68,7 +69,7 @@ impl RemoveNode {
         }
     }
 
-    fn waits_for_restore(&self, tx: &Tx<'_>) -> bool {
+    fn is_reserved_for_restore(&self, tx: &Tx<'_>) -> bool {
         let state = tx.state();
         state.keys().any(|key| key.identity == Actor::Node(self.node) && is_reserved(state, key))
     }

@@ -14,8 +14,8 @@ use crate::row::{Row, RowKey};
 use crate::secret::holder;
 use crate::tx::Tx;
 
-/// Revokes a person's keys, and deletes their secrets, notification channels and policies. Their runners and sessions stay with the
-/// projects. The name is never reused, so in the audit log it always means one person.
+/// Revokes a person's keys, and deletes their secrets, notification channels and rules for answering agents' questions. Their runners
+/// and sessions stay with the projects. The name is never reused, so in the audit log it always means one person.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RemoveUser {
     pub user: UserName,
@@ -37,6 +37,7 @@ impl CommandHandler for RemoveUser {
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let (user, actor) = (known_user(tx.state(), &self.user)?.clone(), Actor::User(self.user.clone()));
         tx.event(EventKind::UserRemoved, &format!("user {}", user.name));
+        // This refuses to remove the last admin, and revokes the tokens that an admin has created.
         store_roles(tx, user.clone(), Roles::default())?;
         tx.put(Row::User(UserRecord { removed: true, ..user }));
         let channels = tx.state().channels().filter(|channel| channel.owner == self.user);
@@ -44,6 +45,7 @@ impl CommandHandler for RemoveUser {
         channels.into_iter().for_each(|channel| tx.remove(channel));
         let keys: Vec<_> = tx.state().keys_of(&actor).cloned().collect();
         keys.into_iter().for_each(|key| tx.put(Row::Key(KeyRecord { removed: true, ..key })));
+        // Only personal secrets are deleted, and not those of any project.
         let secrets = tx.state().secrets_of(holder(&actor, None));
         let secrets: Vec<_> =
             secrets.map(|secret| RowKey::Secret(secret.holder.clone(), secret.name.clone())).collect();

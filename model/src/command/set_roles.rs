@@ -21,8 +21,9 @@ use crate::tx::Tx;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct SetRoles {
     pub user: UserName,
+    /// `None` takes the role away.
     pub role: Option<UserRole>,
-    /// Empty = for the whole cluster.
+    /// The projects in which the role is set. If empty, it is set for the whole cluster.
     pub projects: Vec<ProjectName>,
     /// If false, this becomes the person's only role.
     pub keeps_others: bool,
@@ -61,6 +62,7 @@ impl CommandHandler for SetRoles {
     }
 }
 
+/// Finds a user who has not been removed.
 pub(super) fn known_user<'a>(state: &'a State, name: &UserName) -> Result<&'a UserRecord, Rejected> {
     let unknown = || {
         Rejected::new(
@@ -76,6 +78,7 @@ pub(super) fn known_user<'a>(state: &'a State, name: &UserName) -> Result<&'a Us
 pub(super) fn store_roles(tx: &mut Tx<'_>, user: UserRecord, roles: Roles) -> Result<(), Rejected> {
     let is_admin = |roles: &Roles| roles.has(UserRole::Admin, None);
     if is_admin(user.roles()) && !is_admin(&roles) {
+        // Another admin counts only if they are present, which means that they still have a valid certificate key.
         let state = tx.state();
         if !state
             .users()
@@ -84,17 +87,19 @@ pub(super) fn store_roles(tx: &mut Tx<'_>, user: UserRecord, roles: Roles) -> Re
             let next = "make somebody else one first: `stratavore users set USER --as admin`";
             return Err(Rejected::new(Code::LastAdmin, format!("{} is the last admin", user.name), next));
         }
-        // Revoke the tokens that the former admin created, since one of them could give the rights back.
+        // Revoke the join tokens and API tokens that the former admin created, since one of them could give the rights back.
         let actor = Actor::User(user.name.clone());
         revoke_tokens(tx, |token| token.created_by == actor);
         super::revoke_bearer::revoke_made_by(tx, &actor)?;
     }
-    let demotions = user.demotions.saturating_add((!roles.include(user.roles())).into());
+    // Nodes close a person's connections whenever the count of demotions rises.
+    let loses_rights = !roles.include(user.roles());
+    let demotions = user.demotions.saturating_add(loses_rights.into());
     tx.put(Row::User(UserRecord { roles: Some(Arc::new(roles)), demotions, ..user }));
     Ok(())
 }
 
-/// Drops roles in a removed project, from users and from tokens.
+/// Takes the roles in a removed project from all users, and revokes the unused join tokens that would grant one.
 pub(super) fn forget_project(tx: &mut Tx<'_>, project: &ProjectName) -> Result<(), Rejected> {
     let members: Vec<_> =
         tx.state().users().filter(|user| user.roles().projects.contains_key(project)).cloned().collect();

@@ -15,11 +15,13 @@ impl CommandHandler for StopOverdue {
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
+        // The limit bounds the work of one Raft entry.
         let overdue =
             tx.state().overdue(tx.now()).take(PLACEMENTS_MAX).filter_map(|id| tx.state().runner(id));
+        let force = false;
         for mut runner in overdue.cloned().collect::<Vec<_>>() {
             runner.marks.overdue = true;
-            ask_to_stop(tx, runner, false, AfterStop::End);
+            ask_to_stop(tx, runner, force, AfterStop::End);
         }
         Ok(Success::done(Reply::Done))
     }

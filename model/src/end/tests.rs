@@ -1,6 +1,9 @@
 //! Tests each cell of the table that decides whether an ended runner starts again: directly, through the commands, and with the proofs of
 //! the end arriving in every order. `Lab` is an in-memory cluster. An epoch is one start of a runner. A fence is the leader's declaration
-//! that runners on a silent host are dead, so that they may start elsewhere; it is said to cover those runners.
+//! that runners on a silent host are dead, so that they may start elsewhere.
+//!
+//! A cell holds one of four actions. With `Stays` the runner stays ended. With `Policy` it restarts after the back-off of `--restart`.
+//! With `Elsewhere` it restarts on any host that fits, and with `AtOnce` it restarts without a back-off.
 
 use super::Action::{AtOnce, Elsewhere, Policy, Stays};
 use super::*;
@@ -8,6 +11,7 @@ use crate::command::{DeclareHostDead, DeclareRunnerDead, DrainHost, RaiseIncarna
 use crate::lab::Lab;
 use crate::{Command, Epoch, HostId, HostState, RunnerId, invariant};
 
+/// The columns of the table: what the launch requested with `--on-disconnect` and `--restart`.
 const POLICIES: [(OnDisconnect, RestartPolicy); 4] = [
     (OnDisconnect::Keep, RestartPolicy::Never),
     (OnDisconnect::Stop, RestartPolicy::Never),
@@ -44,24 +48,25 @@ fn every_cell_is_what_the_documentation_says() {
 /// The exits that hosts report, and the cause of each.
 fn reported() -> Vec<(Exit, Cause)> {
     let exit = |code, signal, reason: &str| Exit { code, signal, reason: reason.into(), ..Exit::default() };
-    let ended = |reason: &str| exit(None, Some(9), reason);
+    let killed = |reason: &str| exit(None, Some(9), reason);
     vec![
         (exit(Some(0), None, "exited"), Cause::Success),
         (exit(Some(3), None, "exited"), Cause::Failure),
-        (ended("signaled"), Cause::Failure),
-        (ended("oom"), Cause::Failure),
-        (ended("host_stopped"), Cause::Person),
-        (ended("restarted"), Cause::Drain),
+        (killed("signaled"), Cause::Failure),
+        (killed("oom"), Cause::Failure),
+        (killed("host_stopped"), Cause::Person),
+        (killed("restarted"), Cause::Drain),
         (exit(Some(0), None, "killed"), Cause::Person),
         (exit(None, None, "start_failed: out of processes"), Cause::StartFailed),
         (exit(None, None, "workdir_missing"), Cause::StartFailed),
         (exit(None, None, "program_missing"), Cause::StartFailed),
-        (ended("lease_expired"), Cause::Machine),
-        (ended("host_shutdown"), Cause::Machine),
+        (killed("lease_expired"), Cause::Machine),
+        (killed("host_shutdown"), Cause::Machine),
         (exit(None, None, "shim_lost"), Cause::Machine),
     ]
 }
 
+/// A cluster with the project `web` and the hosts `a` and `b`.
 fn lab() -> (Lab, HostId, HostId) {
     let mut lab = Lab::new();
     lab.create_project("web", 9).unwrap();
@@ -77,6 +82,7 @@ fn launch(lab: &mut Lab, (on_disconnect, restart): (OnDisconnect, RestartPolicy)
     runner
 }
 
+/// A host's report that this epoch has ended with `exit`.
 fn ended_with(lab: &Lab, runner: RunnerId, epoch: Epoch, exit: &Exit) -> crate::command::Observation {
     let state = if exit.code.is_some() { RunnerState::Terminated } else { RunnerState::Failed };
     let mut ended = lab.observed(runner, epoch, 9, state);
@@ -127,12 +133,17 @@ enum Proof {
     Fence,
     Reboot,
     Drain,
+    /// The cluster is restored from a backup.
     Restore,
+    /// A person declares the runner dead.
     RunnerDead,
+    /// A person declares the host dead.
     HostDead,
+    /// The host is removed from the cluster.
     Removal,
 }
 
+/// A runner that was running on a host which has since become unreachable.
 struct Scenario {
     lab: Lab,
     host: HostId,
@@ -140,6 +151,7 @@ struct Scenario {
     epoch: Epoch,
     /// How the runner ended on its host, or `None` if it died with the machine.
     exit: Option<Exit>,
+    /// How often the host has rebooted.
     boots: u64,
 }
 
@@ -155,6 +167,7 @@ impl Scenario {
         Self { lab, host, runner, epoch, exit, boots: 0 }
     }
 
+    /// The reports that the host has to send: the end of the runner, if the host knows it.
     fn list(&self) -> Vec<crate::command::Observation> {
         let ended = |exit: &Exit| ended_with(&self.lab, self.runner, self.epoch, exit);
         self.exit.iter().map(ended).collect()

@@ -1,6 +1,7 @@
 //! Tests of usage reports, budgets and grants. `Lab` is an in-memory cluster. A grant is a part of a budget that a host may spend without
 //! asking again. A meter is the row with the usage and grants of one epoch (one start) of a session. A ledger is a host's running total of
-//! one runner's usage.
+//! one runner's usage. A budget's scope says whose usage it limits, and its window is the period that it currently counts. Prefixes such
+//! as `s9` in test names refer to rules in docs/protocol.md.
 
 use proptest::prelude::*;
 
@@ -28,6 +29,7 @@ impl Fixture {
         Self { lab, host }
     }
 
+    /// Starts a session on the host, and returns an empty usage report for it.
     fn session(&mut self) -> Result<UsageReport, Rejected> {
         let mut launch = self.lab.launch_command("web", 1);
         launch.spec.session = Some(Box::new(SessionSpec { needs: "program:x".into(), ..Default::default() }));
@@ -50,7 +52,7 @@ impl Fixture {
         })
     }
 
-    fn set(&mut self, scope: &str, unit: Unit, amount: u64, action: Action) {
+    fn set_budget(&mut self, scope: &str, unit: Unit, amount: u64, action: Action) {
         let since = self.lab.state.now();
         let (scope, time_zone, window) =
             (scope.into(), "UTC".into(), Window { since, until: since.plus(HOUR) });
@@ -66,6 +68,7 @@ impl Fixture {
         self.lab.user(Command::SetBudget(set)).unwrap();
     }
 
+    /// Applies a report, and returns the session's meter afterwards.
     fn report_usage(&mut self, report: &UsageReport) -> Meter {
         let command = Command::ChargeUsage(ChargeUsage { host: self.host, reports: vec![report.clone()] });
         self.lab.as_host(self.host, command).unwrap();
@@ -81,12 +84,14 @@ impl Fixture {
     }
 }
 
+/// A copy of `report` in which `ledger` has a running total of `input` tokens, at one micro-dollar each.
 fn spent(report: &UsageReport, ledger: &str, input: u64) -> UsageReport {
     let usage = Usage { input, micro_usd: input, ..Usage::default() };
     let reading = Reading { ledger: ledger.into(), item: Item::default(), usage };
     UsageReport { totals: vec![Total { reading, age_ms: 0 }], ..report.clone() }
 }
 
+/// A copy of `report` that asks for a grant of `tokens`. `revision` is the meter's revision that the host knows.
 fn with_grant_request(report: &UsageReport, revision: u64, tokens: u64) -> UsageReport {
     UsageReport {
         ask: Some(GrantRequest { revision, next: Cost { tokens, micro_usd: 0 }, ..GrantRequest::default() }),
@@ -97,20 +102,21 @@ fn with_grant_request(report: &UsageReport, revision: u64, tokens: u64) -> Usage
 #[test]
 fn s9_a_total_is_charged_once_in_any_order_and_a_new_ledger_is_not_free() {
     let mut fixture = Fixture::new();
-    let one = fixture.session().unwrap();
+    let base = fixture.session().unwrap();
     for (ledger, total) in [("a", 10), ("a", 30), ("a", 10), ("b", 5), ("a", 30)] {
-        fixture.report_usage(&spent(&one, ledger, total));
+        fixture.report_usage(&spent(&base, ledger, total));
     }
     assert_eq!(fixture.billed(), 35);
     let other_host = fixture.lab.host("b", 1);
     let is_news = |host, total| {
-        spent(&one, "a", total).changes_state(&fixture.lab.state, fixture.lab.state.now(), host)
+        spent(&base, "a", total).changes_state(&fixture.lab.state, fixture.lab.state.now(), host)
     };
     assert_eq!(
         [is_news(fixture.host, 30), is_news(fixture.host, 31), is_news(other_host, 31)],
         [false, true, false]
     );
 
+    // A total of this age may have been charged to a meter that is gone by now, so it is not charged.
     let mut forgotten = spent(&fixture.session().unwrap(), "a", 7);
     forgotten.totals[0].age_ms = REPLAY_MS;
     fixture.report_usage(&forgotten);
@@ -126,22 +132,23 @@ fn s9_a_total_is_charged_once_in_any_order_and_a_new_ledger_is_not_free() {
 #[test]
 fn every_scope_has_to_cover_a_request_and_each_warning_comes_once() {
     let mut fixture = Fixture::new();
-    let one = fixture.session().unwrap();
-    let all = scopes("web", &crate::lab::admin(), one.session);
-    for short in &all {
+    let base = fixture.session().unwrap();
+    let all = scopes("web", &crate::lab::admin(), base.session);
+    for too_small in &all {
         for scope in &all {
-            fixture.set(scope, Unit::Tokens, if scope == short { 99 } else { 1000 }, Action::Park);
+            let amount = if scope == too_small { 99 } else { 1000 };
+            fixture.set_budget(scope, Unit::Tokens, amount, Action::Park);
         }
-        let meter = fixture.report_usage(&with_grant_request(&one, 0, 100));
-        assert!(meter.grants.is_empty() && meter.refusal.contains(short) && !meter.stop, "{meter:?}");
-        assert!(!with_grant_request(&one, 0, 100).changes_state(
+        let meter = fixture.report_usage(&with_grant_request(&base, 0, 100));
+        assert!(meter.grants.is_empty() && meter.refusal.contains(too_small) && !meter.stop, "{meter:?}");
+        assert!(!with_grant_request(&base, 0, 100).changes_state(
             &fixture.lab.state,
             fixture.lab.state.now(),
             fixture.host
         ));
     }
     let warnings = [749, 750, 899, 900, 999].map(|total| {
-        fixture.report_usage(&spent(&one, "a", total));
+        fixture.report_usage(&spent(&base, "a", total));
         fixture.lab.events_of(EventKind::BudgetWarned)
     });
     assert_eq!(warnings, [0, 3, 3, 6, 6]);
@@ -151,7 +158,7 @@ fn every_scope_has_to_cover_a_request_and_each_warning_comes_once() {
 fn an_idle_grant_is_recalled_for_a_waiting_session_and_voided_by_a_lower_budget() {
     let mut fixture = Fixture::new();
     let (idle, busy) = (fixture.session().unwrap(), fixture.session().unwrap());
-    fixture.set(GLOBAL, Unit::Tokens, 1000, Action::Stop);
+    fixture.set_budget(GLOBAL, Unit::Tokens, 1000, Action::Stop);
     assert!(
         !fixture.report_usage(&with_grant_request(&idle, 0, 600)).allowances(&fixture.lab.state)[0].recalled
     );
@@ -163,7 +170,7 @@ fn an_idle_grant_is_recalled_for_a_waiting_session_and_voided_by_a_lower_budget(
         fixture.report_usage(&with_grant_request(&busy, 0, 600)).allowances(&fixture.lab.state)[0].left,
         600
     );
-    fixture.set(GLOBAL, Unit::Tokens, 0, Action::Stop);
+    fixture.set_budget(GLOBAL, Unit::Tokens, 0, Action::Stop);
     assert_eq!(fixture.report_usage(&busy).allowances(&fixture.lab.state)[0].left, 0);
     assert!(fixture.report_usage(&with_grant_request(&busy, 1, 1)).stop);
     assert_eq!(fixture.session().unwrap_err().code, Code::BudgetExhausted);
@@ -172,9 +179,9 @@ fn an_idle_grant_is_recalled_for_a_waiting_session_and_voided_by_a_lower_budget(
 #[test]
 fn s10_a_grant_and_what_was_spent_of_it_stay_in_their_window() {
     let mut fixture = Fixture::new();
-    let one = fixture.session().unwrap();
-    fixture.set(GLOBAL, Unit::Tokens, 1000, Action::Park);
-    fixture.report_usage(&with_grant_request(&one, 0, 600));
+    let base = fixture.session().unwrap();
+    fixture.set_budget(GLOBAL, Unit::Tokens, 1000, Action::Park);
+    fixture.report_usage(&with_grant_request(&base, 0, 600));
     let since = fixture.budget().window.until;
     let window = Window { since, until: since.plus(HOUR) };
     let renew =
@@ -183,10 +190,10 @@ fn s10_a_grant_and_what_was_spent_of_it_stay_in_their_window() {
     assert_ne!(fixture.budget().window, window, "too early");
     fixture.lab.pass(HOUR);
     fixture.lab.system(renew.clone()).unwrap();
-    let mut late = spent(&one, "a", 100);
+    let mut late = spent(&base, "a", 100);
     late.totals[0].age_ms = HOUR / 2;
     assert_eq!(fixture.report_usage(&late).allowances(&fixture.lab.state)[0].left, 0);
-    fixture.report_usage(&spent(&one, "a", 130));
+    fixture.report_usage(&spent(&base, "a", 130));
     fixture.lab.system(renew).unwrap();
     assert_eq!((fixture.budget().spent, fixture.budget().granted, fixture.billed()), (30, 0, 130));
 }
@@ -194,10 +201,10 @@ fn s10_a_grant_and_what_was_spent_of_it_stay_in_their_window() {
 #[test]
 fn s10_what_is_spent_of_a_grant_counts_whatever_the_hosts_clock_says() {
     let mut fixture = Fixture::new();
-    let one = fixture.session().unwrap();
-    fixture.set(GLOBAL, Unit::Tokens, 1000, Action::Park);
-    fixture.report_usage(&with_grant_request(&one, 0, 600));
-    let mut set_ahead = spent(&one, "a", 600);
+    let base = fixture.session().unwrap();
+    fixture.set_budget(GLOBAL, Unit::Tokens, 1000, Action::Park);
+    fixture.report_usage(&with_grant_request(&base, 0, 600));
+    let mut set_ahead = spent(&base, "a", 600);
     set_ahead.totals[0].age_ms = 2 * HOUR;
     assert_eq!(fixture.report_usage(&set_ahead).allowances(&fixture.lab.state)[0].left, 25);
     assert_eq!(fixture.budget().spent, 600);
@@ -206,12 +213,12 @@ fn s10_what_is_spent_of_a_grant_counts_whatever_the_hosts_clock_says() {
 #[test]
 fn a_subscription_counts_in_no_dollar_budget_and_a_runner_without_proxy_is_stopped() {
     let mut fixture = Fixture::new();
-    let one = UsageReport { unproxied: true, ..fixture.session().unwrap() };
-    fixture.set(GLOBAL, Unit::MicroUsd, 10, Action::Park);
-    let mut covered = spent(&one, "a", 50);
+    let base = UsageReport { unproxied: true, ..fixture.session().unwrap() };
+    fixture.set_budget(GLOBAL, Unit::MicroUsd, 10, Action::Park);
+    let mut covered = spent(&base, "a", 50);
     covered.totals[0].reading.item.subscription = true;
     for (report, dollars, want) in
-        [(covered, 0, Want::Run), (spent(&one, "a", 10), 10, Want::Stop { force: false })]
+        [(covered, 0, Want::Run), (spent(&base, "a", 10), 10, Want::Stop { force: false })]
     {
         let runner = fixture.report_usage(&report).runner.unwrap();
         assert_eq!((fixture.budget().spent, fixture.lab.state.runner(runner).unwrap().want), (dollars, want));
@@ -225,12 +232,13 @@ proptest! {
     #[test]
     fn s10_hosts_never_hold_more_than_the_budget(steps in prop::collection::vec((0..4_usize, 0..4, 0..300_u64), 80)) {
         let mut fixture = Fixture::new();
-        fixture.set(GLOBAL, Unit::Tokens, 2000, Action::Park);
+        fixture.set_budget(GLOBAL, Unit::Tokens, 2000, Action::Park);
+        // For each host: its report, the revision that it knows, its total, and the total up to which it believes it may spend.
         let mut hosts = [(); 4].map(|()| (fixture.session().unwrap(), 0, 0, 0));
         let mut sent: Vec<UsageReport> = Vec::new();
-        for (who, what, n) in steps {
-            let (report, revision, total, ceiling) = &mut hosts[who];
-            match what {
+        for (host, step, n) in steps {
+            let (report, revision, total, ceiling) = &mut hosts[host];
+            match step {
                 0 => *total = u64::min(*total + n, *ceiling),
                 1 if !sent.is_empty() => drop(fixture.report_usage(&sent[n as usize % sent.len()])),
                 _ => {

@@ -52,8 +52,8 @@ impl Api {
 }
 
 /// Generates and registers a key for the node that a restore of this backup will create, so that agents already trust that node (rule P18
-/// in docs/protocol.md). Returns `None` while the cluster version is too old for this (rule P22). Such a backup can still be restored,
-/// but each host must then be pointed to the new node by hand.
+/// in docs/protocol.md). Returns `None` while the cluster version is too old for this (rule P22). A backup without such a key can
+/// still be restored, but each host must then be pointed to the new node by hand.
 async fn reserve_node(raft: &Handle, actor: Actor) -> Result<Option<ReservedNode>, ApiError> {
     let key = KeyPair::generate().map_err(|error| ApiError::Backup(error.to_string()))?;
     let command = Command::ReserveNode(ReserveNode { spki: key.public().hash().0 });
@@ -66,6 +66,7 @@ async fn reserve_node(raft: &Handle, actor: Actor) -> Result<Option<ReservedNode
     }
 }
 
+/// Writes a backup to `path` and streams it to `out`.
 async fn send(raft: &Handle, actor: Actor, path: PathBuf, out: &mpsc::Sender<Item>) -> Result<(), ApiError> {
     let failed = |error: std::io::Error| ApiError::Backup(error.to_string());
     let reserved = reserve_node(raft, actor).await?;

@@ -35,9 +35,9 @@ pub(crate) enum Permission {
 }
 
 impl Permission {
-    /// Returns the lowest role that has the permission, and whether that role in a single project is enough to make the call. If it is,
-    /// the project is checked later: by the handler for a read, and by the state machine for a change. `docs/roles.md` lists the result
-    /// for each request, and a test checks that list.
+    /// Returns the lowest role that has the permission, or `None` if no role is needed. The flag is true if having that role in a single
+    /// project is enough to make the call. The project is then checked later: by the handler for a read, and by the state machine for a
+    /// change. `docs/roles.md` lists the result for each request, and a test checks that list.
     const fn role(self) -> Option<(UserRole, bool)> {
         match self {
             Self::Probe | Self::AnyUser | Self::Peer => None,
@@ -71,7 +71,7 @@ macro_rules! permission_markers {
 permission_markers!(AnyUser, Read, Operate, Manage, Own, Maintain, Administer, Peer);
 
 /// Whether this kind of caller can have the permission at all, regardless of roles.
-const fn allowed(actor: &Actor, permission: Permission) -> bool {
+const fn kind_may_have(actor: &Actor, permission: Permission) -> bool {
     match (actor, permission) {
         (Actor::User(_), Permission::Peer) => false,
         (Actor::User(_), _) | (Actor::Node(_), Permission::Probe | Permission::Read | Permission::Peer) => {
@@ -166,10 +166,10 @@ impl Api {
         project: String,
     ) -> Result<String, Rejected> {
         self.raft.read(|state| {
-            let own = &who.roles(state).projects;
+            let own_projects = &who.roles(state).projects;
             match who.require(state, project.parse().ok().as_ref()) {
-                Err(refusal) if project.is_empty() => match own.keys().next() {
-                    Some(only) if own.len() == 1 => Ok(only.to_string()),
+                Err(refusal) if project.is_empty() => match own_projects.keys().next() {
+                    Some(only) if own_projects.len() == 1 => Ok(only.to_string()),
                     _ => Err(Rejected::new(
                         refusal.code,
                         "your roles cover only some projects",
@@ -181,7 +181,8 @@ impl Api {
         })
     }
 
-    /// Checks that the caller has the permission `P`, in at least one project where that is enough. `what` names the call in the error.
+    /// Checks that the caller has the permission `P`. For a permission that applies to projects, having it in any one project is enough.
+    /// `what` names the call in the error.
     pub(crate) async fn authorize<P: RequiredPermission>(
         &self,
         caller: &Caller,
@@ -194,7 +195,7 @@ impl Api {
             _ => Ok(()),
         };
         if self.raft.read(check).is_err() {
-            // The role may have been given through another node a moment ago.
+            // The role may have been given through another node a moment ago, so catch up with the leader and check again.
             Box::pin(self.confirm_read()).await.ok();
             self.raft.read(check).inspect_err(
                 |_| tracing::info!(actor = %caller.actor, what, "refused: the caller lacks the role"),
@@ -211,12 +212,14 @@ impl Caller {
     /// Fails if it cannot.
     fn authorized<P: RequiredPermission>(&self, what: &str) -> Result<Authorized<P>, ApiError> {
         let Self { actor, spki } = self.clone();
-        if !allowed(&actor, P::PERMISSION) {
+        if !kind_may_have(&actor, P::PERMISSION) {
             return Err(ApiError::Denied(format!("{actor} may not call {what}")));
         }
         Ok(Authorized { actor, spki, permission: PhantomData })
     }
 
+    /// Authorizes a call that only other nodes may make.
+    ///
     /// # Errors
     /// Fails if the caller is not a node.
     pub(crate) fn as_peer(&self) -> Result<Authorized<Peer>, ApiError> {
@@ -228,7 +231,7 @@ impl Caller {
     /// # Errors
     /// Fails for a host.
     pub(crate) fn may_probe(&self) -> Result<(), ApiError> {
-        if allowed(&self.actor, Permission::Probe) {
+        if kind_may_have(&self.actor, Permission::Probe) {
             return Ok(());
         }
         Err(ApiError::Denied(format!("{} may not use the API", self.actor)))

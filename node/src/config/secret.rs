@@ -4,8 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A string whose `Debug` output is masked. It serializes in the clear; `config show` masks it by the name of
-/// its key.
+/// A string whose `Debug` output is masked. It serializes in the clear, so `config show` masks it separately,
+/// by the name of the setting.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Secret(String);

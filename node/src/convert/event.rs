@@ -31,6 +31,7 @@ pub(crate) fn name_runners(events: &mut [v1::Event], state: &State) {
     }
 }
 
+/// The name of the event's host, or its id if no name was recorded.
 fn host(event: &RecordedEvent) -> String {
     match (&event.host_name, event.host) {
         (Some(name), _) => name.to_string(),

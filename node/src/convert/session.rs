@@ -1,4 +1,5 @@
-//! Converts sessions, their specs and their summaries between API messages and the model.
+//! Converts sessions, their specs and their summaries between API messages and the model. A session is a conversation with a coding
+//! agent that can outlast the runner (the process on a host) that currently runs it.
 
 use stratavore_model::session::{self, Origin, Point, Summary, Workspace};
 use stratavore_model::{Rejected, SessionRecord, SessionSpec, State};
@@ -7,7 +8,7 @@ use uuid::Uuid;
 
 use crate::convert::{id, runner};
 
-/// Generates the conversions of a summary in both directions, since the fields have the same names.
+/// Generates the conversions of a summary in both directions, since the listed fields have the same names.
 macro_rules! summary {
     ($($field:ident),*) => {
         pub(crate) fn summary_of(message: v1::SessionSummary) -> Summary {
@@ -28,16 +29,16 @@ summary! {
 
 /// Converts a session to its API message. Its state is `found` if it exists only in the session store and not in the replicated state.
 pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
-    let owner = record.owner(state);
-    // The owner is the session's current runner. Without one, show the host on which the session last ran.
-    let host = owner.and_then(|owner| owner.host).or_else(|| record.resume_point.map(|joint| joint.host));
+    let live_runner = record.owner(state);
+    // Without a live runner, show the host on which the session last ran.
+    let host = live_runner.and_then(|live| live.host).or_else(|| record.resume_point.map(|point| point.host));
     v1::Session {
         id: record.id.to_string(),
         name: record.name.to_string(),
         project: record.project.to_string(),
         state: state.session(record.id).map_or("found", |_| record.shown_state(state)).into(),
         runner: record.runner.map(|id| id.to_string()).unwrap_or_default(),
-        live: owner.is_some(),
+        live: live_runner.is_some(),
         host: host.and_then(|id| state.host(id)).map(|host| host.name.to_string()).unwrap_or_default(),
         created_by: record.created_by.to_string(),
         spec: Some(runner::spec_to_proto(&record.spec)),
@@ -76,6 +77,7 @@ pub(crate) fn spec_to_proto(spec: &SessionSpec) -> v1::SessionSpec {
     }
 }
 
+/// Converts a spec from its API message. A spec with an id resumes that session; one without gets a new id.
 pub(crate) fn spec_of(message: v1::SessionSpec) -> Result<Box<SessionSpec>, Rejected> {
     let workspace = match message.workspace() {
         v1::Workspace::Unspecified => Workspace::Auto,
@@ -86,6 +88,7 @@ pub(crate) fn spec_of(message: v1::SessionSpec) -> Result<Box<SessionSpec>, Reje
     let v1::SessionSpec { id, agent, chat, program, home, message, origin, .. } = message;
     let resumes = !id.is_empty();
     let id = if resumes { id_of(&id)? } else { Uuid::new_v4() };
+    // The feature that a host must offer to run this session.
     let needs = if program.is_empty() {
         session::FEATURE.into()
     } else {
@@ -99,6 +102,7 @@ pub(crate) fn spec_of(message: v1::SessionSpec) -> Result<Box<SessionSpec>, Reje
     Ok(Box::new(SessionSpec { id, resumes, agent, chat, workspace, needs, home, message, origin }))
 }
 
+/// Parses a session id. Text that is not an id is reported as an unknown session.
 pub(crate) fn id_of(text: &str) -> Result<Uuid, Rejected> {
     text.parse().map_err(|_| session::not_found(text))
 }

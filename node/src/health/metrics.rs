@@ -1,5 +1,5 @@
-//! Builds the node's Prometheus metrics at each scrape. To keep the number of series bounded, labels name
-//! states, projects and hosts; only the token counter also names live runners.
+//! Builds the node's Prometheus metrics at each scrape. To keep the number of series bounded, labels name only
+//! states, projects and hosts. The one exception is the counter of model tokens, which also names live runners.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,14 +28,20 @@ use crate::notify::Notifier;
 #[derive(Clone)]
 pub(crate) struct Metrics {
     pub(crate) raft: Handle,
+    /// The connections of the host agents to this node.
     pub(crate) hub: Hub,
     pub(crate) connections: Connections,
     pub(crate) placement: PlacementCounters,
+    /// The export of events to Postgres and RabbitMQ.
     pub(crate) history: History,
     pub(crate) notifier: Notifier,
+    /// This node's storage for session data.
     pub(crate) store: stratavore_store::Store,
+    /// The metrics that are recorded as things happen, because they cannot be read from the state.
     pub(crate) counted: EventMetrics,
+    /// Whether this node has stopped serving because its state differs from the majority's.
     pub(crate) quarantine: Quarantine,
+    /// How far this node's clock is from those of the other nodes.
     pub(crate) clock: Clock,
     pub(crate) started: Instant,
     /// This node's certificate, as it is now.
@@ -48,7 +54,7 @@ impl Metrics {
     /// # Errors
     /// A metric family is invalid, which is a bug.
     pub(crate) fn text(&self) -> Result<Vec<u8>, prometheus::Error> {
-        let mut families = self.node();
+        let mut families = self.node_families();
         families.extend(self.raft_families());
         families.extend(self.raft.read(state_families));
         let store = self.store.status();
@@ -77,7 +83,7 @@ impl Metrics {
         Ok(text)
     }
 
-    fn node(&self) -> Vec<MetricFamily> {
+    fn node_families(&self) -> Vec<MetricFamily> {
         let version = labels(&[("version", env!("CARGO_PKG_VERSION"))]);
         vec![
             gauge("stratavore_build_info", "Always 1; the version is a label.", [(version, 1.0)]),
@@ -183,6 +189,7 @@ impl Metrics {
         let placement = self.placement.figures();
         let result = |text: &str| labels(&[("result", text)]);
         let event = |kind| self.counted.of(kind);
+        // `brief` counts the runners whose start and end came in one report.
         let started = event(EventKind::RunnerStarted) + float(self.counted.brief.load(Ordering::Relaxed));
         vec![
             counter(
@@ -230,8 +237,8 @@ fn state_families(state: &State) -> Vec<MetricFamily> {
     let by_project = state
         .projects()
         .map(|project| (labels(&[("project", project.name.as_str())]), count(state.live(&project.name))));
-    let present = || state.hosts().filter(|host| host.state != HostState::Removed);
-    let up = present().map(|host| {
+    let current_hosts = || state.hosts().filter(|host| host.state != HostState::Removed);
+    let up = current_hosts().map(|host| {
         let ready = f64::from(u8::from(host.state == HostState::Ready));
         (labels(&[("host", host.name.as_str())]), ready)
     });
@@ -270,6 +277,7 @@ fn state_families(state: &State) -> Vec<MetricFamily> {
     ]
 }
 
+/// The total and the used amount of each resource, summed over all hosts.
 fn capacity(state: &State) -> Vec<(Vec<LabelPair>, f64)> {
     let mut sums = BTreeMap::new();
     for host in state.hosts().filter(|host| host.state != HostState::Removed) {

@@ -1,6 +1,6 @@
 //! The shared status of the *projector*, which copies events to Postgres, and of the *relay*, which publishes
 //! them to RabbitMQ. Both record their progress and their errors here. Metrics, health checks and the
-//! trimming of the event log read it, and the projector wakes the relay through it.
+//! trimming of the event log read the status. The projector also uses it to wake the relay.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -22,10 +22,10 @@ const RELAY: &str = "relay to RabbitMQ";
 pub(crate) struct ExportStatus(Arc<Inner>);
 
 struct Inner {
-    now: Mutex<Progress>,
+    progress: Mutex<Progress>,
     /// Changes whenever the projector commits, which wakes the relay.
     committed: watch::Sender<u64>,
-    counted: HistoryCounters,
+    counters: HistoryCounters,
 }
 
 /// The status at one moment.
@@ -33,11 +33,15 @@ struct Inner {
 pub(crate) struct Progress {
     /// Whether this node leads. Otherwise the other fields are empty.
     pub(crate) leads: bool,
+    /// The last event in Postgres, once that is known.
     pub(crate) projected: Option<Projected>,
+    /// The problem that currently blocks the projector.
     pub(crate) projector: Option<HistoryError>,
+    /// The problem that currently blocks the relay.
     pub(crate) relay: Option<HistoryError>,
+    /// How many messages wait for the relay, and the age of the oldest.
     pub(crate) outbox: Depth,
-    /// Why next month's partition cannot be created, which will stop the projector when this month ends.
+    /// Why next month's table partition cannot be created in Postgres. This will stop the projector when the month ends.
     pub(crate) next_month: Option<HistoryError>,
     /// How many messages the relay has given up on (*parked*) because a broker queue is still full.
     pub(crate) parked: u64,
@@ -48,6 +52,7 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
+    /// The problem to report while messages are parked.
     pub(crate) fn full_queue(&self) -> Option<HistoryError> {
         (self.parked > 0).then(|| HistoryError::new(
  format!("{} messages are parked: a queue refuses them, most likely a full one; the other queues have them", self.parked),
@@ -75,17 +80,18 @@ impl Progress {
 impl ExportStatus {
     pub(crate) fn new() -> Result<Self, prometheus::Error> {
         let (committed, _) = watch::channel(0);
-        Ok(Self(Arc::new(Inner { now: Mutex::default(), committed, counted: HistoryCounters::new()? })))
+        Ok(Self(Arc::new(Inner { progress: Mutex::default(), committed, counters: HistoryCounters::new()? })))
     }
 
     fn lock(&self) -> MutexGuard<'_, Progress> {
-        self.0.now.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn counted(&self) -> &HistoryCounters {
-        &self.0.counted
+        &self.0.counters
     }
 
+    /// Returns a copy of the current status.
     pub(crate) fn now(&self) -> Progress {
         self.lock().clone()
     }
@@ -103,31 +109,32 @@ impl ExportStatus {
         self.lock().projected
     }
 
-    /// Records that Postgres has all events up to `upto`, which happened at `at`.
+    /// Records that Postgres has all events up to `upto`. `at` is the time of that event.
     pub(crate) fn committed(&self, upto: EventId, at: Millis) {
         self.lock().projected = Some(Projected { upto, at });
         self.0.committed.send_modify(|n| *n = n.wrapping_add(1));
     }
 
+    /// Returns a receiver that is notified whenever the projector commits.
     pub(crate) fn commits(&self) -> watch::Receiver<u64> {
         self.0.committed.subscribe()
     }
 
     /// Records the problem that blocks the projector, and logs it once.
     pub(crate) fn set_projector_error(&self, problem: HistoryError) {
-        let mut now = self.lock();
-        if now.projector.as_ref() != Some(&problem) {
+        let mut progress = self.lock();
+        if progress.projector.as_ref() != Some(&problem) {
             log_problem(PROJECTION, &problem);
-            now.projector = Some(problem);
+            progress.projector = Some(problem);
         }
     }
 
     /// Records the problem that blocks the relay, and logs it once.
     pub(crate) fn set_relay_error(&self, problem: HistoryError) {
-        let mut now = self.lock();
-        if now.relay.as_ref() != Some(&problem) {
+        let mut progress = self.lock();
+        if progress.relay.as_ref() != Some(&problem) {
             log_problem(RELAY, &problem);
-            now.relay = Some(problem);
+            progress.relay = Some(problem);
         }
     }
 
@@ -135,27 +142,30 @@ impl ExportStatus {
         self.lock().projector = None;
     }
 
+    /// Records or clears the problem with next month's partition, and logs it when it first appears.
     pub(crate) fn next_month(&self, problem: Option<HistoryError>) {
-        let mut now = self.lock();
-        if let (None, Some(problem)) = (&now.next_month, &problem) {
+        let mut progress = self.lock();
+        if let (None, Some(problem)) = (&progress.next_month, &problem) {
             tracing::warn!("{PROJECTION} will stop: {problem}");
         }
-        now.next_month = problem;
+        progress.next_month = problem;
     }
 
+    /// Records the number of parked messages, and logs an error when it rises above zero.
     pub(crate) fn parked(&self, count: u64) {
-        let mut now = self.lock();
-        if std::mem::replace(&mut now.parked, count) == 0
-            && let Some(problem) = now.full_queue()
+        let mut progress = self.lock();
+        if std::mem::replace(&mut progress.parked, count) == 0
+            && let Some(problem) = progress.full_queue()
         {
             tracing::error!("{problem}");
         }
     }
 
+    /// Counts a message with the routing key `key` that matched no queue.
     pub(crate) fn unrouted(&self, key: String) {
         self.counted().unrouted();
-        let mut now = self.lock();
-        now.unrouted = Some((now.unrouted.as_ref().map_or(1, |(count, _)| count + 1), key));
+        let mut progress = self.lock();
+        progress.unrouted = Some((progress.unrouted.as_ref().map_or(1, |(count, _)| count + 1), key));
     }
 
     pub(crate) fn clear_relay_error(&self) {
@@ -180,7 +190,7 @@ fn log_problem(what: &str, problem: &HistoryError) {
     }
 }
 
-/// Exponential back-off between attempts.
+/// Exponential back-off between attempts. It holds the number of waits since the last reset.
 #[derive(Debug, Default)]
 pub(crate) struct Backoff(u32);
 

@@ -1,7 +1,8 @@
 //! Remembers what this node has sent to each of its agents, and computes the frames to send next
 //! (rules P14, P16 in docs/protocol.md). A host's *full set* lists every runner that it should run, stop or remove, one
 //! *line* per runner; a *delta* has only the lines that changed. A *host epoch* is the period for which the
-//! cluster has admitted a host.
+//! cluster has admitted a host. A runner's *epoch* is one start of it. The type `Epoch` holds a Raft log position, and names either by
+//! the entry at which it began.
 //!
 //! There is no I/O here. The caller passes in the applied Raft state, and must send the returned frames in
 //! order.
@@ -15,7 +16,7 @@ use stratavore_proto::v1::{self, node_message};
 use crate::convert::agent;
 use crate::hosts::welcome::{self, Periods};
 
-/// A host without runners gets only one in this many periodic full sets, since they are all empty.
+/// A host without runners is sent only one in this many of the periodic full sets, since they are all empty.
 const EMPTY_SETS_PER_SENT: u32 = 20;
 
 /// A new connection whose first message, the hello, has been committed.
@@ -39,6 +40,7 @@ struct AgentView {
     host_epoch: Epoch,
     /// The agent has been sent every change up to this Raft index.
     sent_up_to: u64,
+    /// The last line that was sent for each runner.
     sent: BTreeMap<RunnerId, DesiredRunner>,
     /// How many periodic full sets, sent or skipped, were empty since the host last had a runner.
     empty_sets: u32,
@@ -80,8 +82,8 @@ impl SentState {
         arrival: NewConnection,
         periods: Periods,
     ) -> Vec<node_message::Message> {
-        let NewConnection { host, serial, host_epoch, known_starts: known, acknowledged } = arrival;
-        let needs_start = |line: &DesiredRunner| !known.contains(&(line.runner, line.epoch));
+        let NewConnection { host, serial, host_epoch, known_starts, acknowledged } = arrival;
+        let needs_start = |line: &DesiredRunner| !known_starts.contains(&(line.runner, line.epoch));
         let (mut frames, sent) = FullSet::of(state, host, host_epoch, needs_start).into_frames(index);
         if is_superseded(state, host, host_epoch) {
             frames.clear();
@@ -116,13 +118,13 @@ impl SentState {
         }
     }
 
-    /// Returns the delta for each host that `touched` affects. A frame carries the index of the newest batch
-    /// in `touched`, although `state` may be newer, because later changes to other runners have not been
+    /// Returns the delta for each host that `changed` affects. A frame carries the index of the newest batch
+    /// in `changed`, although `state` may be newer, because later changes to other runners have not been
     /// examined yet.
-    pub fn delta(&mut self, state: &State, touched: &ChangedRunners) -> Vec<(HostId, Vec<v1::Desired>)> {
+    pub fn delta(&mut self, state: &State, changed: &ChangedRunners) -> Vec<(HostId, Vec<v1::Desired>)> {
         let mut lines: BTreeMap<HostId, Vec<v1::DesiredRunner>> = BTreeMap::new();
-        for runner in &touched.runners {
-            if let Some((host, line)) = self.delta_of(state, *runner, touched.index) {
+        for runner in &changed.runners {
+            if let Some((host, line)) = self.delta_of(state, *runner, changed.index) {
                 lines.entry(host).or_default().push(line);
             }
         }
@@ -130,9 +132,10 @@ impl SentState {
         let mut frames = Vec::with_capacity(lines.len());
         for (host, lines) in lines {
             let Some(view) = self.hosts.get_mut(&host) else { continue };
-            view.sent_up_to = view.sent_up_to.max(touched.index);
+            view.sent_up_to = view.sent_up_to.max(changed.index);
             let index = Epoch { incarnation, index: view.sent_up_to };
-            frames.push((host, welcome::chunks(lines, index, false)));
+            let is_full_set = false;
+            frames.push((host, welcome::chunks(lines, index, is_full_set)));
         }
         frames
     }
@@ -158,11 +161,12 @@ impl SentState {
         let (host, line) = desired?;
         let view = self.hosts.get_mut(&host).filter(|view| !is_superseded(state, host, view.host_epoch))?;
         let sent = view.sent.get(&runner);
+        // A start that is newer than the frame's index is left for a later frame.
         if sent == Some(&line) || line.epoch.index > index.max(view.sent_up_to) {
             return None;
         }
-        let new_epoch = sent.is_none_or(|sent| sent.epoch != line.epoch);
-        let message = welcome::line(state, &line, view.host_epoch, new_epoch);
+        let needs_start = sent.is_none_or(|sent| sent.epoch != line.epoch);
+        let message = welcome::line(state, &line, view.host_epoch, needs_start);
         self.sent_to.insert(runner, host);
         view.sent.insert(runner, line);
         view.empty_sets = 0;
@@ -203,6 +207,7 @@ impl SentState {
 /// later connection gets instructions. It may belong to a clone of the machine, and the order to remove the
 /// runners that the clone lacks must not reach the original.
 fn is_superseded(state: &State, host: HostId, host_epoch: Epoch) -> bool {
+    // While the host is not admitted, `fenced` holds its last host epoch.
     state.host(host).and_then(|host| host.host_epoch.or(host.fenced)) > Some(host_epoch)
 }
 
@@ -218,7 +223,9 @@ fn forget(sent_to: &mut SentTo, host: HostId, sent: &BTreeMap<RunnerId, DesiredR
 /// The full set of a host, from one read of the state.
 struct FullSet {
     incarnation: u64,
+    /// The lines as they are sent.
     lines: Vec<v1::DesiredRunner>,
+    /// The same lines in the model's form, to be remembered.
     desired: Vec<DesiredRunner>,
 }
 
@@ -239,7 +246,8 @@ impl FullSet {
     fn into_frames(self, index: u64) -> (Vec<v1::Desired>, BTreeMap<RunnerId, DesiredRunner>) {
         let index = Epoch { incarnation: self.incarnation, index };
         let sent = self.desired.into_iter().map(|line| (line.runner, line)).collect();
-        (welcome::chunks(self.lines, index, true), sent)
+        let is_full_set = true;
+        (welcome::chunks(self.lines, index, is_full_set), sent)
     }
 }
 

@@ -1,5 +1,5 @@
 //! Decides which peers may connect to this node. A valid certificate is not enough: the peer's public key
-//! must be in the *registry*, the keys recorded in the replicated state (rule P18 in docs/protocol.md). Every
+//! must be in the *registry*, which is the set of keys in the replicated state (rule P18 in docs/protocol.md). Every
 //! TLS handshake checks the registry, and a background task closes the open connections whose key has since
 //! been removed.
 //!
@@ -55,6 +55,7 @@ impl Peer {
 pub(crate) struct Registry {
     /// Cleared at shutdown, so that a late handshake cannot keep the databases open.
     raft: Mutex<Option<Handle>>,
+    /// The node keys that this node received when it joined.
     trust: Trust,
     /// Node keys that other registered nodes have reported to this one.
     introduced: Mutex<BTreeMap<NodeId, Vec<u8>>>,
@@ -69,7 +70,7 @@ impl Registry {
         Self { raft, trust, introduced, forgotten: ForgottenHosts::default() }
     }
 
-    /// From now on the applied state decides.
+    /// Connects the registry to Raft. From now on the applied state decides which keys are admitted.
     pub(crate) fn attach(&self, raft: Handle) {
         *self.raft.lock().unwrap_or_else(PoisonError::into_inner) = Some(raft);
     }
@@ -124,20 +125,20 @@ impl Registry {
     pub(crate) fn node_key_status(&self, actor: &Actor, spki: &[u8; 32]) -> KeyStatus {
         let Actor::Node(node) = actor else { return KeyStatus::Unknown };
         let Some(raft) = self.raft() else { return self.status_without_state(*node, spki) };
-        let (known, next, all_report_keys) = raft.read(|state| {
-            let next = state.cluster().map(|cluster| cluster.next_node);
-            (query::admission(state, spki, actor), next, state.is_at(VERSION_6))
+        let (admission, next_node, all_report_keys) = raft.read(|state| {
+            let next_node = state.cluster().map(|cluster| cluster.next_node);
+            (query::admission(state, spki, actor), next_node, state.is_at(VERSION_6))
         });
-        match known {
-            _ if next.is_none() => self.status_without_state(*node, spki),
+        match admission {
+            _ if next_node.is_none() => self.status_without_state(*node, spki),
             query::Admission::Admitted => KeyStatus::Admit,
             query::Admission::Removed if is_member(&raft, *node) => KeyStatus::Admit,
             query::Admission::Removed => KeyStatus::Revoked,
             query::Admission::Unknown if self.is_vouched_for(*node, spki) => KeyStatus::Admit,
             // Nodes of the first release report no keys, so until the upgrade is finalized, accept any node
-            // id that this state has not assigned yet. The peer either joined after the state applied here,
-            // or has the CA's key, as a removed node does.
-            query::Admission::Unknown if !all_report_keys && next.is_some_and(|next| *node >= next) => {
+            // id that this state has not assigned yet. Such a peer has usually joined in an entry that this node
+            // has not applied yet. It could also be anyone who has the CA's key, such as a removed node.
+            query::Admission::Unknown if !all_report_keys && next_node.is_some_and(|next| *node >= next) => {
                 KeyStatus::Admit
             }
             query::Admission::Unknown => KeyStatus::Unknown,
@@ -190,13 +191,13 @@ impl Admission for Registry {
 #[derive(Debug, Clone)]
 pub(crate) struct Connections {
     open: Arc<Mutex<BTreeMap<u64, OpenConnection>>>,
-    next: Arc<AtomicU64>,
+    next_key: Arc<AtomicU64>,
     stop: CancellationToken,
 }
 
 #[derive(Debug)]
 struct OpenConnection {
-    /// `None` on the join port.
+    /// `None` on the join port, whose clients have no certificate yet.
     peer: Option<Peer>,
     token: CancellationToken,
 }
@@ -225,7 +226,7 @@ impl Drop for ConnectionGuard {
 impl Connections {
     /// No connections yet; all of them are closed when `stop` is cancelled.
     pub(crate) fn new(stop: CancellationToken) -> Self {
-        Self { open: Arc::default(), next: Arc::default(), stop }
+        Self { open: Arc::default(), next_key: Arc::default(), stop }
     }
 
     /// Registers a connection, or returns `None` if the node has too many.
@@ -234,7 +235,7 @@ impl Connections {
         if open.len() >= OPEN_CONNECTIONS_MAX {
             return None;
         }
-        let key = self.next.fetch_add(1, Ordering::Relaxed);
+        let key = self.next_key.fetch_add(1, Ordering::Relaxed);
         let token = self.stop.child_token();
         open.insert(key, OpenConnection { peer: peer.cloned(), token: token.clone() });
         Some(ConnectionGuard { connections: self.clone(), key, token })
@@ -274,6 +275,7 @@ impl Connections {
         stop: CancellationToken,
     ) -> Result<(), Infallible> {
         let mut applied = raft.applied();
+        // A user's count of demotions rises each time they lose a right.
         let demotions = |state: &State| -> BTreeMap<_, _> {
             let demoted = state.users().filter(|user| user.demotions > 0);
             demoted.map(|user| (Actor::User(user.name.clone()), user.demotions)).collect()
@@ -281,9 +283,9 @@ impl Connections {
         let mut before = raft.read(demotions);
         drop(raft);
         loop {
-            let now = registry.raft().map(|raft| raft.read(demotions)).unwrap_or_default();
-            self.sweep(&registry, |actor| now.get(actor) != before.get(actor));
-            before = now;
+            let current = registry.raft().map(|raft| raft.read(demotions)).unwrap_or_default();
+            self.sweep(&registry, |actor| current.get(actor) != before.get(actor));
+            before = current;
             let changed = async {
                 tokio::time::sleep(SWEEP_PAUSE).await;
                 applied.changed().await

@@ -13,7 +13,9 @@ use crate::leader::lease::Moment;
 /// was set back would prolong every back-off until it had caught up.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct StateClock {
+    /// The timestamp of the newest entry.
     newest: Millis,
+    /// The monotonic time at which that timestamp was first seen.
     since: Moment,
 }
 
@@ -29,16 +31,16 @@ impl StateClock {
     }
 }
 
-/// A restored cluster does not know the hosts that joined after its backup, and these may still run its
+/// A restored cluster does not know the hosts that joined after its backup, and these *forgotten* hosts may still run its
 /// runners. For this long after a term begins, runners from before the restore are not placed, so that such
-/// hosts can connect (rule P30). An agent retries its nodes at least this often.
+/// hosts can connect (rule P30). An agent tries to reconnect at least this often.
 pub const FORGOTTEN_HOSTS_WAIT: Moment = Duration::from_secs(15);
 
 /// The result of one check of the queue.
 #[derive(Debug)]
 pub struct QueuePlan {
     pub plan: Plan,
-    /// The time until a queued runner's back-off ends, or the wait for unknown hosts does.
+    /// The time until a new plan is due, because a queued runner's back-off or the wait for forgotten hosts ends.
     pub due: Option<Duration>,
     /// The cluster time for which the plan was made.
     pub at: Millis,

@@ -18,6 +18,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the cluster has the quotas, or the term ends.
 pub(super) async fn run(term: Term, quotas: Quotas, stop: CancellationToken) {
+    // `configured` is the whole section as text, or `None` if the configuration has no such section.
     let work = async {
         while quotas.command().configured.is_some() && !apply_configured(&term, &quotas).await {
             tokio::time::sleep(RETRY_INTERVAL).await;
@@ -32,16 +33,17 @@ async fn apply_configured(term: &Term, quotas: &Quotas) -> bool {
     if term.raft.linearize().await.is_err() {
         return false;
     }
-    let (set, now) = (quotas.command(), term.now());
+    let (set_quotas, now) = (quotas.command(), term.now());
     let (last_applied, budget) = term.raft.read(|state| {
         let cluster = state.cluster().filter(|_| state.is_at(VERSION_6));
         let budget = quotas.amount(Quota::TokensPerDay).and_then(|tokens| budget(state, tokens, now));
         (cluster.map(|cluster| cluster.configured_quotas.clone()), budget)
     });
-    if last_applied.is_none() || last_applied == set.configured {
+    // `None` means that the cluster does not exist yet or that its version is too old for these quotas. The caller then retries.
+    if last_applied.is_none() || last_applied == set_quotas.configured {
         return last_applied.is_some();
     }
-    let commands = budget.into_iter().chain([Command::SetResourceQuotas(set)]).collect();
+    let commands = budget.into_iter().chain([Command::SetResourceQuotas(set_quotas)]).collect();
     let Ok(replies) = term.propose_all(commands).await else { return false };
     if let Some(error) = replies.iter().find_map(Reply::rejected) {
         tracing::warn!(%error, "the quotas of the configuration are refused");
@@ -53,13 +55,15 @@ async fn apply_configured(term: &Term, quotas: &Quotas) -> bool {
 /// 0.
 fn budget(state: &State, amount: u64, now: Millis) -> Option<Command> {
     let (scope, period, unit) = (GLOBAL.to_owned(), Period::Daily, Unit::Tokens);
-    let all = || spending::budgets(state, Some(GLOBAL));
-    let before = all().find(|it| (it.period, it.unit) == (period, unit));
+    let global_budgets = || spending::budgets(state, Some(GLOBAL));
+    let existing = global_budgets().find(|budget| (budget.period, budget.unit) == (period, unit));
     if amount == 0 {
         let remove = ResetBudget { scope, period: Some(period), unit: Some(unit), remove: true };
-        return before.map(|_| Command::ResetBudget(remove));
+        return existing.map(|_| Command::ResetBudget(remove));
     }
-    let time_zone = before.or_else(|| all().next()).map_or("UTC", |budget| &budget.time_zone).to_owned();
+    // Keep the time zone of the existing budget, or use that of another budget of the cluster.
+    let time_zone =
+        existing.or_else(|| global_budgets().next()).map_or("UTC", |budget| &budget.time_zone).to_owned();
     let window =
         calendar::window(period, &time_zone, now).or_else(|_| calendar::window(period, "UTC", now)).ok()?;
     Some(Command::SetBudget(SetBudget { scope, period, unit, amount, action: None, time_zone, window }))

@@ -1,4 +1,4 @@
-//! Limits on a port's concurrent connections, and on the rate of unauthenticated join requests.
+//! Limits on a port's concurrent connections, and on the rate of unauthenticated requests to join the cluster.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 pub(crate) const CONNECTIONS_MAX: usize = 8192;
 /// A handshake takes two round trips; five seconds allow for a slow network and a busy machine.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The most handshakes in progress on one port. The limit applies twice: to networks from which a peer has
-/// recently authenticated, and to all others. A handshake takes 12 to 40 KiB, so together they take at most
-/// 80 MiB.
+/// The most handshakes in progress on one port. There are two pools of this size: one for the networks from which
+/// a peer has recently authenticated, and one for all others. A handshake takes 12 to 40 KiB, so both pools
+/// together take at most 80 MiB.
 pub(crate) const HANDSHAKES_MAX: usize = 1024;
 
 /// Joins per second over all addresses: a farm of a thousand hosts joins in twenty seconds.
@@ -42,13 +42,15 @@ pub(super) fn network(address: IpAddr) -> IpAddr {
 #[derive(Debug, Clone, Copy)]
 struct Bucket {
     tokens: f64,
+    /// When `tokens` was last updated.
     at: Instant,
 }
 
 impl Bucket {
+    /// Adds `rate` tokens for each second that has passed, up to `burst`. Then takes one, and returns whether there was one.
     fn take(&mut self, now: Instant, rate: f64, burst: f64) -> bool {
-        let since = now.saturating_duration_since(self.at).as_secs_f64();
-        self.tokens = (self.tokens + since * rate).min(burst);
+        let elapsed_s = now.saturating_duration_since(self.at).as_secs_f64();
+        self.tokens = (self.tokens + elapsed_s * rate).min(burst);
         self.at = now;
         if self.tokens < 1.0 {
             return false;
@@ -61,6 +63,7 @@ impl Bucket {
 /// Rate limit for unauthenticated use of the join port.
 #[derive(Debug)]
 pub(crate) struct JoinRateLimiter {
+    /// The bucket that all addresses share.
     all: Bucket,
     by_network: BTreeMap<IpAddr, Bucket>,
     /// When idle networks were last swept.

@@ -2,7 +2,8 @@
 //! and when it is sent: it keeps the order, joins events, limits the rate, respects quiet hours, adds reminders of open questions, and
 //! backs off after failures. It does no I/O and reads no clock.
 //!
-//! A [`Cursor`] marks progress with two values: the last event, and the time at which the last question with a reminder was asked.
+//! A [`Cursor`] marks progress with two values. `event` is the last event that is covered. `reminded` is a time: questions that were
+//! asked up to then need no further reminder. Several events are *joined* when they are sent in one message.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -18,7 +19,9 @@ const SEPARATE_QUESTIONS_MAX: usize = 10;
 const PERIOD: Duration = Duration::from_secs(5);
 const BURST: u32 = 5;
 const BACKOFF_MAX: Duration = Duration::from_secs(300);
+/// The longest delay that is accepted when a server asks for one.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
+/// The priority of a reminder.
 pub(super) const REMINDER: Priority = Priority::High;
 
 /// An event that waits to be sent. `question` is the id of the question that the event opened, if any.
@@ -48,6 +51,7 @@ pub(super) struct SendContext<'a> {
     pub(super) min_priority: Priority,
     /// The most events that fit into one message.
     pub(super) joined_max: usize,
+    /// How long a delivered question may stay open before its reminder is sent. 0 turns reminders off.
     pub(super) remind_after_ms: u64,
     /// The open questions that concern the channel, and when each was asked; oldest first.
     pub(super) open: &'a [(Millis, String)],
@@ -68,7 +72,9 @@ pub(super) struct Outbox {
     /// Every event up to here is in `waiting`, is done, or does not concern the channel.
     scanned: EventId,
     waiting: VecDeque<QueuedEvent>,
+    /// The number of failed attempts in a row.
     failures: u32,
+    /// The earliest time for the next attempt, on the scale of [`SendContext::elapsed`].
     retry_at: Duration,
     /// The time from which [`BURST`] messages in a row may be sent again.
     burst_restored_at: Duration,
@@ -104,6 +110,7 @@ impl Outbox {
         (self.waiting.len() < WAITING_MAX).then_some(self.scanned)
     }
 
+    /// Queues the events that concern the channel, after the log has been read up to `scanned`.
     pub(super) fn extend(&mut self, scanned: EventId, wanted: impl IntoIterator<Item = QueuedEvent>) {
         self.waiting.extend(wanted);
         self.scanned = scanned;
@@ -141,6 +148,7 @@ impl Outbox {
         })
     }
 
+    /// Decides where the next message ends, or returns `None` if no message is due.
     fn next_end(&self, context: &SendContext<'_>) -> Option<Cursor> {
         let is_rate_limited = self.burst_restored_at.saturating_sub(context.elapsed) > PERIOD * (BURST - 1);
         if self.waiting.is_empty() {
@@ -170,6 +178,7 @@ impl Outbox {
         Some(Cursor { event: last.event, ..self.done })
     }
 
+    /// Returns when the last question of the next reminder was asked. If many reminders are due, they are joined.
     fn next_reminder(&self, context: &SendContext<'_>) -> Option<Millis> {
         let is_due = |(asked, id): &&(Millis, String)| {
             let delivered_at = self.delivered_at.get(id).unwrap_or(asked);
@@ -181,6 +190,7 @@ impl Outbox {
         last.map(|(asked, _)| *asked)
     }
 
+    /// Records that the batch from [`Self::next`] was delivered.
     pub(super) fn delivered(&mut self, context: &SendContext<'_>) {
         let Some(end) = self.sending.take() else { return };
         let count = self.waiting.partition_point(|waiting| waiting.event <= end.event);
@@ -203,6 +213,7 @@ pub(super) fn backoff(failures: u32, retry_after: Duration) -> Duration {
     Duration::from_secs(1 << failures.min(16)).min(BACKOFF_MAX).max(retry_after.min(RETRY_AFTER_MAX))
 }
 
+/// Whether `minute`, counted from midnight, is within the quiet hours. They may span midnight.
 pub(super) const fn is_quiet(hours: QuietHours, minute: u32) -> bool {
     if hours.from < hours.until {
         hours.from <= minute && minute < hours.until

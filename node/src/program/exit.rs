@@ -1,4 +1,4 @@
-//! Exit codes of `stratavored`, and the one error type that carries them out of the library.
+//! Exit codes of `stratavored`, the node daemon, and the one error type that carries them out of the library.
 
 use stratavore_settings::failure;
 
@@ -20,9 +20,9 @@ pub enum Code {
     Corrupt = 10,
     /// The Raft log has lost entries that this node once acknowledged (rule P19 in docs/protocol.md).
     BelowHighWaterMark = 11,
-    /// Storage or a vital task failed while running: start again.
+    /// Storage or a vital task failed while the node ran. Starting it again may help.
     Fatal = 12,
-    /// This node was removed from the cluster: its id and its directory are of no more use.
+    /// This node was removed from the cluster: its id and its data directory cannot be used again.
     Removed = 13,
 }
 

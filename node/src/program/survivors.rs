@@ -39,9 +39,11 @@ enum PeerStatus {
 enum QuorumCheck {
     /// No answer contradicts the loss of the quorum.
     Lost,
+    /// These nodes are part of a working quorum.
     Serving(BTreeSet<NodeId>),
     /// Enough nodes are running for a quorum, counting this one.
     QuorumPossible(BTreeSet<NodeId>),
+    /// These nodes say that this node was removed, and the other voters are too few for a quorum.
     Removed(BTreeSet<NodeId>),
 }
 
@@ -72,25 +74,26 @@ fn check_quorum(
 /// The quorum is not lost, or this node was removed; with what to do instead.
 pub(crate) async fn check_quorum_is_lost(dir: &DataDir, node: &NodeFile) -> Result<(), Failure> {
     let (state, members) = match stratavore_raft::read_applied_state(dir.path()) {
-        Ok(known) => known,
+        Ok(applied) => applied,
         Err(error) => {
             tracing::warn!(%error, "the other members are unknown, so their quorum cannot be checked");
             return Ok(());
         }
     };
     let me = NodeId(node.node_id);
-    let own = dir.credentials(node)?;
+    let stored = dir.credentials(node)?;
     // Present a certificate from every CA, because a peer that was away may not know the newest one.
-    let known =
-        state.cluster().map(|cluster| node_credentials(cluster, me, own.key(), &[], id::now().0 / 1000));
-    let own = Arc::new(known.transpose().unwrap_or_default().unwrap_or(own));
+    let reissued =
+        state.cluster().map(|cluster| node_credentials(cluster, me, stored.key(), &[], id::now().0 / 1000));
+    let credentials = Arc::new(reissued.transpose().unwrap_or_default().unwrap_or(stored));
     let others = state.nodes().filter(|other| !other.removed && other.id != me);
     let asked = others.map(|other| {
-        let own = own.clone();
-        async move { Some((other.id, ask(&own, other.id, &other.addresses.grpc).await?)) }
+        let credentials = credentials.clone();
+        async move { Some((other.id, ask(&credentials, other.id, &other.addresses.grpc).await?)) }
     });
     let answers = join_all(asked).await.into_iter().flatten().collect();
     let verdict = check_quorum(me, &members.voters().collect(), &answers);
+    // Two pieces of advice for the errors below.
     let again = format!("run `stratavore cluster remove {me}` and let it join again with an empty directory");
     let run = format!("start this node with `stratavored run --data-dir {}`", dir.path().display());
     match verdict {
@@ -116,10 +119,11 @@ pub(crate) async fn check_quorum_is_lost(dir: &DataDir, node: &NodeFile) -> Resu
 }
 
 /// Asks one node for its status. Returns `None` if that node does not answer at `address`.
-async fn ask(own: &Credentials, node: NodeId, address: &str) -> Option<PeerStatus> {
+async fn ask(credentials: &Credentials, node: NodeId, address: &str) -> Option<PeerStatus> {
+    // The connection records in `removal` whether the peer says that this node's key was removed.
     let removal = Removal::new();
     let asking = async {
-        let channel = dial::channel(own, node, address, &removal).await.ok()?;
+        let channel = dial::channel(credentials, node, address, &removal).await.ok()?;
         let status = ClusterServiceClient::new(channel).get_status(GetStatusRequest::default()).await;
         Some(status.map_or(PeerStatus::NoQuorum, |status| {
             if status.into_inner().quorum { PeerStatus::Quorum } else { PeerStatus::NoQuorum }

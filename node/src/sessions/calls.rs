@@ -1,10 +1,12 @@
 //! Answers and authorizes the calls that hosts make about sessions. Most of them access the *store*, the
 //! nodes' replicated storage for session data.
 //!
-//! Each *run* of a session, one start of its runner, has an *epoch* number and writes its own *journal* in
-//! the store. A run continues from a committed *resume point* (`joint`), the end of the previous journal.
-//! *Packs* hold the files of checkpoints. A host may read a session only while it has the newest run, and may
-//! write only the journals of its own runs.
+//! A *run* is one start of a session's runner, and is identified by an *epoch*. Each run writes its own
+//! *journal* in the store. It continues from a committed *resume point*, which is the end of the previous
+//! journal. *Packs* hold the files of checkpoints. A *scope* is the part of the store that belongs to one
+//! session or one project. The cluster's *incarnation* is a number that each restore from a backup raises.
+//!
+//! A host may read a session only while it has the newest run, and may write only the journals of its own runs.
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -35,6 +37,7 @@ pub(super) struct SessionRun {
 }
 
 impl SessionRun {
+    /// The run's epoch as the single number that names its journal in the store.
     pub(super) fn number(self) -> u64 {
         names::number(id::epoch(self.epoch))
     }
@@ -52,12 +55,13 @@ enum Ownership {
     Lender,
 }
 
+/// The facts that decide which parts of the store a host may use for one run.
 #[derive(Debug)]
 struct StoreAccess {
     ownership: Ownership,
     project: String,
-    /// The person whose memory files, the notes that an agent program keeps across sessions, the session
-    /// uses.
+    /// The session uses this person's memory files. These are the notes that an agent program keeps across
+    /// sessions.
     person: String,
 }
 
@@ -79,6 +83,7 @@ impl Sessions {
 
     async fn serve_call(&self, host: HostId, mut send: quinn::SendStream, recv: quinn::RecvStream) {
         let Ok(Some(call)) = FrameReader::new(recv).next::<HostCall>().await else { return };
+        // A call that only waits is abandoned when the host stops listening. All others run to their end.
         let only_waits = matches!(call.call, Some(Call::AwaitAnswers(_)));
         let answer = tokio::select! {
             answer = Box::pin(self.answer(host, call)) => answer,
@@ -89,6 +94,7 @@ impl Sessions {
             let Refusal { kind, message, next, .. } = error.into();
             let (code, message) = match kind {
                 _ if deleted => ("deleted", message),
+                // `passing` means that the failure is temporary.
                 Kind::Unavailable | Kind::DeadlineExceeded => ("passing", message),
                 _ if next.is_empty() => ("refused", message),
                 _ => ("refused", format!("{message}; next: {next}")),
@@ -103,6 +109,7 @@ impl Sessions {
         }
     }
 
+    /// Executes one call. `words` in a call or an answer is a list of strings whose meaning depends on the call.
     async fn answer(&self, host: HostId, call: HostCall) -> Result<HostAnswer, ApiError> {
         self.raft.read(check_version)?;
         let epoch = id::epoch_of(call.epoch.unwrap_or_default());
@@ -156,7 +163,7 @@ impl Sessions {
             }
             Some(Call::MemoryPressure(memory)) => {
                 self.raft.linearize().await?;
-                if self.raft.read(|state| state.host(host).is_some_and(|it| it.memory_pressure != memory)) {
+                if self.raft.read(|state| state.host(host).is_some_and(|row| row.memory_pressure != memory)) {
                     self.propose(Actor::Host(host), Command::NotePressure(NotePressure { host, memory }))
                         .await?;
                 }
@@ -166,6 +173,7 @@ impl Sessions {
             }
             Some(Call::Receipt(receipt)) => Box::pin(self.settle_question(session_run, receipt)).await?,
             Some(Call::AwaitAnswers(ids)) => answer.questions = self.await_answers(host, &ids.words).await,
+            // The host lists the sessions whose files it holds, and learns which of them are deleted.
             Some(Call::Held(v1::Words { words })) => {
                 answer.words = words.into_iter().filter(|scope| self.store.is_deleted(scope)).collect();
             }
@@ -174,6 +182,7 @@ impl Sessions {
         Ok(answer)
     }
 
+    /// Works out the host's access for this run, or `None` if it has none. For an earlier run, the journal says which host had it.
     async fn store_access(&self, session_run: SessionRun) -> Result<Option<StoreAccess>, ApiError> {
         if let Some(store_access) = self.raft.read(|state| access_from_state(state, session_run)) {
             return Ok(Some(store_access));
@@ -208,7 +217,7 @@ impl Sessions {
 fn has_successor(state: &State, session_run: SessionRun) -> bool {
     let Some(session) = state.session(session_run.session) else { return true };
     let epochs =
-        [session.resume_point.map(|joint| joint.epoch), session.owner(state).and_then(|owner| owner.epoch)];
+        [session.resume_point.map(|point| point.epoch), session.owner(state).and_then(|owner| owner.epoch)];
     let scope = session_run.session.to_string();
     epochs.into_iter().any(|epoch| epoch > Some(session_run.epoch))
         || state.sessions().any(|fork| fork.awaited_origin().is_some_and(|origin| origin.scope == scope))
@@ -217,8 +226,8 @@ fn has_successor(state: &State, session_run: SessionRun) -> bool {
 /// The host's access according to the replicated state, which knows only the session's newest run.
 fn access_from_state(state: &State, session_run: SessionRun) -> Option<StoreAccess> {
     let session = state.session(session_run.session)?;
-    let ownership = match session.resume_point.filter(|joint| joint.epoch == session_run.epoch)? {
-        joint if joint.host == session_run.host => Ownership::Current,
+    let ownership = match session.resume_point.filter(|point| point.epoch == session_run.epoch)? {
+        point if point.host == session_run.host => Ownership::Current,
         _ if session.summary.activity == "starting" && session.summary.checkpoint.is_empty() => {
             Ownership::Lender
         }
@@ -235,31 +244,35 @@ fn access_from_state(state: &State, session_run: SessionRun) -> Option<StoreAcce
 impl StoreAccess {
     fn allows(&self, session_run: SessionRun, incarnation: u64, request: &StoreRequest) -> bool {
         let (Some(key), Some(verb)) = (&request.key, &request.verb) else { return false };
+        // An object is a file that is not a journal, such as a pack.
         let is_object = |prefix: &str| key.epoch == 0 && key.file.starts_with(prefix);
         let (is_current, has_run) =
             (self.ownership == Ownership::Current, self.ownership != Ownership::Lender);
-        let memory = is_object(&names::memory(&self.person));
+        let is_memory = is_object(&names::memory(&self.person));
         if key.scope == session_run.session.to_string() {
             // After a restore, a host may also upload the earlier journals from which its own run continued.
-            let lost = key.epoch < session_run.number()
+            let maybe_lost = key.epoch < session_run.number()
                 && names::epoch(key.epoch).incarnation < incarnation
                 && incarnation > 1;
-            let journal = key.file == names::JOURNAL && (key.epoch == session_run.number() || lost);
+            let is_journal = key.file == names::JOURNAL && (key.epoch == session_run.number() || maybe_lost);
             return match verb {
                 Verb::List(_) => true,
                 Verb::Read(_) => is_current,
-                Verb::Append(_) => is_object(names::PACK) || (has_run && journal),
+                Verb::Append(_) => is_object(names::PACK) || (has_run && is_journal),
                 Verb::Discard(_) => is_current && is_object(names::PACK),
             };
         }
+        // Outside the session's own scope, only the scope of its project may be used.
         key.scope.strip_prefix(names::PROJECT) == Some(&self.project)
             && match verb {
                 Verb::List(_) => true,
                 Verb::Read(_) => {
                     is_object(names::HISTORY)
-                        || (is_current && (is_object(names::PACK) || is_object(names::HOME) || memory))
+                        || (is_current && (is_object(names::PACK) || is_object(names::HOME) || is_memory))
                 }
-                Verb::Append(_) => is_object(names::HISTORY) || is_object(names::PACK) || (has_run && memory),
+                Verb::Append(_) => {
+                    is_object(names::HISTORY) || is_object(names::PACK) || (has_run && is_memory)
+                }
                 Verb::Discard(_) => false,
             }
     }

@@ -1,10 +1,11 @@
 //! Provides the initial content of a new session in the *store*, the nodes' replicated storage for session
-//! data. The content is copied from the session's *origin*, an upload or the session that it forks, or from a
-//! project directory that another host has. Sessions share no data this way, so deleting one does not affect
-//! another.
+//! data. The content has one of two sources. The first is the session's *origin*: an upload, or the session
+//! that it forks. The second is a project directory that another host has. Because the content is copied,
+//! deleting one session does not affect another.
 //!
 //! In the store, a *scope* holds one session's data, a *journal* records its conversation and its
-//! checkpoints, and *packs* hold the files (the *tree*) of those checkpoints.
+//! checkpoints, and *packs* hold the files (the *tree*) of those checkpoints. A `Mark` is the journal record of
+//! one checkpoint. A *turn* is the agent's work on one message.
 
 use std::collections::BTreeSet;
 
@@ -35,10 +36,12 @@ impl Sessions {
             (session.id.to_string(), Point { epoch: origin.end.epoch, offset: origin.end.offset });
         let key = names::journal(&scope, 0);
         let mut records = Records::until(self, &origin.scope, Some(end)).await?;
+        // `out` buffers the new journal, of which `written` bytes are stored. `copied` has the names of the packs that were copied.
         let (mut out, mut written, mut copied) = (Vec::new(), 0, BTreeSet::new());
         Record::Begin(Box::default()).write(&mut out);
-        // A turn's checkpoint is recorded a few lines after the turn's end, so the two are tracked
-        // separately.
+        // A turn's checkpoint is recorded a few lines after the turn's end, so the two are tracked separately:
+        // `has_conversation` and `has_tree` say that each has been copied up to the requested turn.
+        // `within_turn` is the newest checkpoint that was taken in the middle of a turn. It is copied only if no other follows it.
         let (mut has_conversation, mut has_tree, mut within_turn) = (origin.turn == Some(0), false, None);
         while !(has_conversation && has_tree)
             && let Some(record) = records.next(self).await?
@@ -79,10 +82,12 @@ impl Sessions {
         copied: &mut BTreeSet<String>,
     ) -> Result<(), ApiError> {
         for pack in &mark.checkpoint.packs {
+            // A shared pack belongs to the project, so the new session can read it where it is.
             if pack.shared || !copied.insert(pack.name.clone()) {
                 continue;
             }
             let (source, target) = (names::pack(from, "", pack), names::pack(to, "", pack));
+            // `secure` makes sure that a majority of nodes has the data, and returns its length. An interrupted copy continues.
             let end = self.store.secure(&key_of(source.clone())).await?;
             let mut offset = self.store.secure(&key_of(target.clone())).await?;
             while offset < end {
@@ -93,6 +98,7 @@ impl Sessions {
         Ok(())
     }
 
+    /// Writes `data` at `offset`, in pieces, and returns the new end.
     async fn append_all(&self, key: &StoreKey, mut offset: u64, mut data: Bytes) -> Result<u64, ApiError> {
         while !data.is_empty() {
             let piece = data.split_to(data.len().min(PIECE_BYTES as usize));
@@ -105,7 +111,7 @@ impl Sessions {
         Ok(offset)
     }
 
-    /// Returns a checkpoint, as JSON, of the project directory that the run's host lacks. It comes from a
+    /// Gets the project directory for a session whose host lacks it, and returns it as a checkpoint in JSON. It comes from a
     /// host that has the directory or, failing that, from the first checkpoint of another session that
     /// started there.
     pub(super) async fn borrow(&self, session_run: SessionRun) -> Result<Bytes, ApiError> {
@@ -172,8 +178,8 @@ fn sources(state: &State, session: &SessionRecord, requesting_host: HostId) -> (
         })
         .collect();
     siblings.sort_by_key(|other| std::cmp::Reverse(other.created_at));
-    let in_place = siblings.iter().filter(|other| other.summary.tree == session.spec.workdir);
-    let likely: BTreeSet<_> = in_place.filter_map(|other| Some(other.resume_point?.host)).collect();
+    let worked_in_dir = siblings.iter().filter(|other| other.summary.tree == session.spec.workdir);
+    let likely: BTreeSet<_> = worked_in_dir.filter_map(|other| Some(other.resume_point?.host)).collect();
     let mut hosts: Vec<_> = state
         .hosts()
         .filter(|host| host.id != requesting_host && host.state == HostState::Ready)

@@ -38,8 +38,8 @@ pub(super) fn parse<T: serde::de::DeserializeOwned>(text: &[u8]) -> Result<T, Pr
         .map_err(|error| Problem::bad_argument("body", format!("unexpected JSON: {error}"), OPENAPI_HINT))
 }
 
-/// Converts JSON to an encoded protobuf message. An empty field `request_id` is set to the given id, or to a random one if that is empty
-/// too.
+/// Converts JSON to an encoded protobuf message. If the message has an empty field `request_id`, the field is set to the argument
+/// `request_id`, or to a random id if the argument is empty too.
 pub(super) fn encode(
     descriptor: &MessageDescriptor,
     value: Value,
@@ -71,18 +71,20 @@ fn fill_request_id(message: &mut DynamicMessage, given: &str) {
 
 /// Builds the encoded request of a call. It starts from the JSON in the body or in the parameter `request`. Query parameters override its
 /// fields, and values from the path override both.
-pub(super) fn request(found: &RouteMatch, parts: &Parts, body: &[u8]) -> Result<Vec<u8>, Problem> {
-    let descriptor = found.rpc.input();
+pub(super) fn request(route: &RouteMatch, parts: &Parts, body: &[u8]) -> Result<Vec<u8>, Problem> {
+    let descriptor = route.rpc.input();
     let mut object: Map<String, Value> = match super::parameter(parts, "request") {
         _ if !body.is_empty() => parse(body)?,
         Some(text) => parse(text.as_bytes())?,
         None => Map::new(),
     };
-    let mut texts = Vec::new();
-    for (alias, _) in found.aliases.iter().filter(|(alias, _)| descriptor.get_field_by_name(alias).is_none())
+    // The names and values that override fields of `object`. A later one wins.
+    let mut overrides = Vec::new();
+    // An alias is a route's other name for a field. The JSON may use it too, so such entries are taken out and treated as parameters.
+    for (alias, _) in route.aliases.iter().filter(|(alias, _)| descriptor.get_field_by_name(alias).is_none())
     {
         match object.remove(*alias) {
-            Some(Value::String(text)) => texts.push(((*alias).to_owned(), text)),
+            Some(Value::String(text)) => overrides.push(((*alias).to_owned(), text)),
             Some(_) => {
                 return Err(Problem::bad_argument(alias, format!("{alias} is not a string"), OPENAPI_HINT));
             }
@@ -90,13 +92,13 @@ pub(super) fn request(found: &RouteMatch, parts: &Parts, body: &[u8]) -> Result<
         }
     }
     let query = super::query(parts).into_owned();
-    texts.extend(query.filter(|(name, _)| !RESERVED.contains(&name.as_str())));
-    texts.extend(found.path_values.iter().map(|(name, text)| ((*name).to_owned(), text.clone())));
-    for (name, text) in texts {
+    overrides.extend(query.filter(|(name, _)| !RESERVED.contains(&name.as_str())));
+    overrides.extend(route.path_values.iter().map(|(name, text)| ((*name).to_owned(), text.clone())));
+    for (name, text) in overrides {
         let unknown = || {
             Problem::bad_argument(&name, format!("{} has no field {name:?}", descriptor.name()), OPENAPI_HINT)
         };
-        put(&mut object, &fields(&descriptor, found.aliases, &name).ok_or_else(unknown)?, text);
+        put(&mut object, &fields(&descriptor, route.aliases, &name).ok_or_else(unknown)?, text);
     }
     encode(&descriptor, Value::Object(object), super::header_text(parts, "idempotency-key"))
 }
@@ -119,6 +121,7 @@ pub(super) fn fields(
             }
             field_path.push(field);
         }
+        // The last field must hold a plain value and not a message.
         parent.is_none().then_some(field_path)
     };
     walk(name).or_else(|| walk(&format!("filter.{name}")))
@@ -142,8 +145,8 @@ fn put(object: &mut Map<String, Value>, field_path: &[FieldDescriptor], text: St
         Kind::Bool => text.parse().map_or(Value::String(text), Value::Bool),
         Kind::Enum(choices) => {
             // Accept the short form, such as `running` for RUNNER_STATE_RUNNING.
-            let long = format!("{}_{text}", super::call::snake_case(choices.name())).to_uppercase();
-            Value::String(if choices.get_value_by_name(&long).is_some() { long } else { text })
+            let full_name = format!("{}_{text}", super::call::snake_case(choices.name())).to_uppercase();
+            Value::String(if choices.get_value_by_name(&full_name).is_some() { full_name } else { text })
         }
         _ => Value::String(text),
     };

@@ -1,10 +1,12 @@
 //! Test hooks around each sync, rename and write of the storage. Outside tests they do nothing. Crash tests use them to abort the process
 //! at a chosen point (rule P19 in docs/protocol.md), and other tests to block the syncs of one node's log.
 
+/// Marks a *sync point*: a place at which a crash test may abort the process.
 #[cfg(not(test))]
 #[inline]
 pub(crate) fn reached() {}
 
+/// Called before the log at this path is synced. In tests, it blocks while that disk is set to be stuck.
 #[cfg(not(test))]
 #[inline]
 pub(crate) fn before_log_sync(_log: &std::path::Path) {}
@@ -40,6 +42,7 @@ mod stuck {
     use std::path::{Path, PathBuf};
     use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
+    /// The directories in which syncs are blocked.
     static STUCK: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
     static CHANGED: Condvar = Condvar::new();
 

@@ -1,5 +1,5 @@
-//! Handles one prompt from an editor, for `stratavore acp`. It waits until the session is idle, sends the message, and shows the agent's
-//! work until the turn (the work on this one message) is over.
+//! Handles one prompt from an editor, for `stratavore acp`, which speaks the Agent Client Protocol (ACP). It waits until the session is
+//! idle, sends the message, and shows the agent's work until the turn is over. A *turn* is the agent's work on one message.
 //!
 //! All progress is polled from the cluster and not streamed from the session's host, so a prompt survives the failure of a node and a
 //! move to another host.
@@ -39,14 +39,16 @@ pub(super) fn commands() -> Vec<AvailableCommand> {
     ]
 }
 
+/// One message from the editor, and what is needed to handle it.
 pub(super) struct Prompt<'a> {
     pub(super) app: &'a App,
     pub(super) editor: &'a Editor,
     pub(super) view: &'a mut View,
+    /// Identifies the session in calls to the cluster.
     pub(super) session: &'a str,
     pub(super) message: &'a str,
     pub(super) is_cancelled: &'a dyn Fn() -> bool,
-    /// Set when the prompt has resumed the session.
+    /// Set when the prompt has resumed the session. Closing the session in the editor may then stop it.
     pub(super) has_started: &'a Cell<bool>,
 }
 
@@ -72,7 +74,8 @@ impl Prompt<'_> {
             _ => {}
         }
         let is_cancelled = self.is_cancelled;
-        let overdue = async {
+        // Completes once a cancellation has been waiting for too long.
+        let give_up = async {
             while !is_cancelled() {
                 tokio::time::sleep(POLL_MAX).await;
             }
@@ -80,7 +83,7 @@ impl Prompt<'_> {
         };
         let outcome = tokio::select! {
             outcome = Box::pin(self.run_turn()) => outcome,
-            () = overdue => Err(Failure::new(Exit::Timeout, "the session has not stopped, and may go on")
+            () = give_up => Err(Failure::new(Exit::Timeout, "the session has not stopped, and may go on")
                 .cause("it is not running, or cannot be reached")
                 .next(format!("stratavore kill {}", self.session))),
         };
@@ -112,6 +115,7 @@ impl Prompt<'_> {
                 }
                 Err(failure) => return Err(failure),
             }
+            // The editor ends the pause early when it answers a question or cancels.
             let pause = (active_at.elapsed() / 20).clamp(POLL_MIN, POLL_MAX);
             tokio::time::timeout(pause, self.editor.wakeup.notified()).await.ok();
         }
@@ -153,12 +157,14 @@ impl Prompt<'_> {
             return Ok(is_cancelled);
         };
         if turn.is_over(session, Instant::now()) && !Box::pin(is_runner_stopping(app, session)).await {
-            if let Err(failure) = Box::pin(self.view.show_changes(app, session, false)).await {
+            let since_start = false;
+            if let Err(failure) = Box::pin(self.view.show_changes(app, session, since_start)).await {
                 self.view.note(&failure.render());
             }
             return if is_cancelled { Ok(true) } else { check_finished(turn, session).map(|()| true) };
         }
         if is_cancelled && progress.cancelled_at.is_none_or(|at| at.elapsed() > CANCEL_INTERVAL) {
+            // A cancelled turn may end without raising the session's count of turns.
             (turn.may_be_uncounted, progress.cancelled_at) = (true, Some(Instant::now()));
             // A session that is not running yet gets the cancellation at the next attempt.
             Box::pin(chat::send_order(app, session, &ChatCommand::Cancel)).await.ok();
@@ -166,16 +172,19 @@ impl Prompt<'_> {
         Ok(false)
     }
 
+    /// Sends the message. A session that is not live is resumed, with the message if that fits into the resume request.
     async fn send(&mut self, progress: &mut Progress, session: &Session) -> Result<()> {
         // If the session has ended again before it got the message, give up. Otherwise it would be resumed endlessly.
         if !session.live && progress.was_resumed {
             return Err(unfinished_turn(session));
         }
+        let no_queue = false;
         if session.live || self.message.len() <= FIRST_MESSAGE_BYTES_MAX {
-            progress.turn = Some(Box::pin(chat::send_message(self.app, session, self.message, false)).await?);
+            let turn = Box::pin(chat::send_message(self.app, session, self.message, no_queue)).await?;
+            progress.turn = Some(turn);
             self.view.expects_echo = true;
         } else {
-            Box::pin(resume::as_chat(self.app, &session.id, None, false)).await?;
+            Box::pin(resume::as_chat(self.app, &session.id, None, no_queue)).await?;
             progress.was_resumed = true;
         }
         self.has_started.set(self.has_started.get() || !session.live);
@@ -188,6 +197,7 @@ impl Prompt<'_> {
         Ok(StopReason::EndTurn)
     }
 
+    /// Handles `/diff`. The host of a live session is first asked for a checkpoint, a snapshot of the session's present files.
     async fn diff(&mut self) -> Result<StopReason> {
         let session = session::get(self.app, self.session).await?;
         if session.live
@@ -196,7 +206,8 @@ impl Prompt<'_> {
             self.view.note("its host cannot store the present files, so these are from its last checkpoint");
         }
         Box::pin(self.view.show_new_records(self.app, &session)).await?;
-        if !Box::pin(self.view.show_changes(self.app, &session, true)).await? {
+        let since_start = true;
+        if !Box::pin(self.view.show_changes(self.app, &session, since_start)).await? {
             self.view.note("no file is changed");
         }
         Ok(StopReason::EndTurn)

@@ -1,6 +1,8 @@
-//! Shows a session in an editor, for `stratavore acp`. The cluster stores a session as a journal: a log of its messages, tool calls and
-//! checkpoints, where a checkpoint is a snapshot of its files. Each start of the session (an epoch) adds one part to the journal. This
-//! file sends new journal records to the editor, and turns checkpoints into diffs.
+//! Shows a session in an editor, for `stratavore acp`, which speaks the Agent Client Protocol (ACP). This file sends new journal records
+//! to the editor, and turns checkpoints into diffs.
+//!
+//! The cluster stores a session as a *journal*, a log of its messages, tool calls and checkpoints. A *checkpoint* is a snapshot of the
+//! session's files. Each start of the session is an *epoch*, and adds one *part* to the journal.
 
 use std::collections::VecDeque;
 use std::path::{Component, Path, PathBuf};
@@ -25,9 +27,11 @@ use crate::session::tree::TempVault;
 /// At most this many changed files are listed by name because their diff cannot be shown.
 const NAMES_ONLY_MAX: usize = 100;
 
+/// What the editor has been shown of one session.
 pub(super) struct View {
     /// The editor's id for the session.
     pub(super) id: String,
+    /// The editor's working directory.
     pub(super) cwd: PathBuf,
     /// The position in the journal up to which records have been sent to the editor.
     position: Point,
@@ -39,6 +43,7 @@ pub(super) struct View {
     first: Option<Checkpoint>,
     /// The checkpoint up to which the editor has been sent diffs.
     shown: Option<Checkpoint>,
+    /// The newest checkpoint that was read from the journal.
     newest: Option<Checkpoint>,
     /// The local copy of the checkpoints. It is kept so that each turn fetches only new data.
     scratch: Option<TempVault>,
@@ -88,6 +93,7 @@ impl View {
     /// Sends the new journal records to the editor, and returns whether there were any.
     pub(super) async fn show_new_records(&mut self, app: &App, session: &Session) -> Result<bool> {
         let (store, before) = (Store::new(app, "read the session"), self.position);
+        // A part is identified by the position at which it ends.
         let Some(end) = conversation::ends(&store, &session.id).await?.pop() else { return Ok(false) };
         let mut parts = if end.epoch == before.epoch {
             vec![end]
@@ -95,9 +101,9 @@ impl View {
             conversation::parts(&store, &session.id, Some(end)).await?
         };
         parts.retain(|part| part.epoch >= before.epoch);
-        let skipped =
+        let bytes_already_sent =
             if parts.first().is_some_and(|part| part.epoch == before.epoch) { before.offset } else { 0 };
-        let mut records = Records::of(&session.id, parts).skipping(skipped);
+        let mut records = Records::of(&session.id, parts).skipping(bytes_already_sent);
         while let Some(record) = records.next(&store).await? {
             self.position = records.place();
             self.show(record);
@@ -143,6 +149,7 @@ impl View {
         }
     }
 
+    /// Updates the tool call `id` in the editor.
     pub(super) fn update(&self, id: String, fields: ToolCallUpdateFields) {
         self.send(SessionUpdate::ToolCallUpdate(ToolCallUpdate::new(id, fields)));
     }
@@ -176,6 +183,7 @@ impl View {
     }
 }
 
+/// Presents changed files as one completed tool call, which is how ACP carries diffs.
 fn diffs(cwd: &Path, files: Vec<ChangedText>) -> ToolCall {
     let title =
         format!("{} changed file{} on the farm", files.len(), if files.len() == 1 { "" } else { "s" });

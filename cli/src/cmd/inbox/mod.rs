@@ -19,6 +19,7 @@ use crate::client::{self, AttemptError};
 use crate::errors::{Exit, Failure, Result};
 use crate::{complete, view};
 
+/// The pause before `--watch` opens its stream again after the stream broke.
 const REOPEN_PAUSE: Duration = Duration::from_millis(200);
 /// How long `inbox answer` waits for the agent program to confirm that it has received the answer.
 const RECEIPT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -120,9 +121,10 @@ async fn answer(app: &App, args: AnswerArgs) -> Result<()> {
         };
         client::inbox(channel).answer_question(request).await
     };
-    let doing = format!("answer question {}", crate::filter::one_line(&args.question));
+    let operation = format!("answer question {}", crate::filter::one_line(&args.question));
     let mut question =
-        app.client()?.mutate(&doing, args.request_id, call).await?.question.unwrap_or_default();
+        app.client()?.mutate(&operation, args.request_id, call).await?.question.unwrap_or_default();
+    // A question is in the state `sent` from the answer until the agent program confirms that it has received the answer.
     let receipt = async {
         while question.state == "sent" {
             tokio::time::sleep(RECEIPT_TIMEOUT / 40).await;
@@ -143,27 +145,29 @@ async fn answer(app: &App, args: AnswerArgs) -> Result<()> {
     }
 }
 
+/// Prints each question when it appears or changes. Every message of the stream lists all questions that are still pending.
 async fn watch(app: &App, request: WatchQuestionsRequest) -> Result<()> {
-    let (mut shown, mut opened) = (BTreeMap::<String, Question>::new(), false);
+    let (mut last_listed, mut has_listed) = (BTreeMap::<String, Question>::new(), false);
     loop {
         let call = async |channel| client::inbox(channel).watch_questions(request.clone()).await;
-        let mut stream = app.client()?.open("watch the inbox", opened, call).await?;
+        let mut stream = app.client()?.open("watch the inbox", has_listed, call).await?;
         let status = loop {
             let current = match stream.message().await {
                 Ok(Some(answer)) => answer.questions,
                 Ok(None) => break tonic::Status::unavailable("the node ended the stream"),
                 Err(status) => break status,
             };
-            if !std::mem::replace(&mut opened, true) && current.is_empty() {
+            if !std::mem::replace(&mut has_listed, true) && current.is_empty() {
                 view::print_message("nobody waits for an answer; new questions appear here");
             }
-            let mut before = std::mem::take(&mut shown);
+            let mut before = std::mem::take(&mut last_listed);
             for question in current {
                 if before.remove(&question.id).is_none_or(|known| known.state != question.state) {
                     view::inbox::print_change(app.output(), &question)?;
                 }
-                shown.insert(question.id.clone(), question);
+                last_listed.insert(question.id.clone(), question);
             }
+            // The questions that are left in `before` are no longer listed. Print how each of them ended.
             for gone in before.values() {
                 if let Ok(Some(question)) = Box::pin(reload_question(app, gone)).await {
                     view::inbox::print_change(app.output(), &question)?;

@@ -1,5 +1,8 @@
 //! Tests of the `top` dashboard's state and drawing, without a cluster. They cover races between keys and updates that a real cluster
 //! does not produce on demand.
+//!
+//! Keys that the tests type: `a` opens a question, a digit picks a choice, `K` and then `y` kills, `n` opens the launch form, `j` moves
+//! down and `G` goes to the end. Text between `\x1b[200~` and `\x1b[201~` is pasted, and `\x1b[A` is the up arrow.
 
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
@@ -44,6 +47,7 @@ fn set_questions(state: &mut State, open: &[(&str, &str)]) {
     state.update(Message::Questions((1..).zip(open).map(question).collect()));
 }
 
+/// Draws the dashboard and returns its text. Some tests call this only for its effect: a question takes no answer until it is drawn.
 fn screen(state: &mut State, width: u16, height: u16) -> String {
     let mut buffer = Buffer::empty(Rect::new(0, 0, width, height));
     draw(state, &mut buffer);

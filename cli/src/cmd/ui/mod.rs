@@ -56,7 +56,7 @@ pub(crate) async fn run(app: &App, args: UiArgs) -> Result<ExitCode> {
         return phone::run(app, args.name.as_deref().unwrap_or("phone")).await;
     }
     // Make one call first, because an unreachable or outdated cluster is easier to explain here than in a browser. A node without a
-    // quorum is accepted, since the page is still useful then.
+    // quorum answers `Unavailable`. That counts as success, since the page is still useful then.
     let client = app.client()?;
     let call = async |channel| match client::users(channel).list_devices(ListDevicesRequest {}).await {
         Err(status) if client::is_reply(&status) && status.code() == tonic::Code::Unavailable => {
@@ -92,6 +92,7 @@ pub(crate) async fn run(app: &App, args: UiArgs) -> Result<ExitCode> {
     }
 }
 
+/// Prints a new link that admits one browser, and returns it. `gate` keeps the valid links and the admitted browsers.
 fn show_link(app: &App, gate: &Gate) -> Result<String> {
     let url = gate.new_link();
     match app.output() {
@@ -117,18 +118,18 @@ fn open_browser(link: &str) {
     command.arg(link).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     // The browser gets its own process group, so that Ctrl-C in this terminal does not end it.
     std::os::unix::process::CommandExt::process_group(&mut command, 0);
-    let opening = move || {
+    let run_opener = move || {
         if !command.status().is_ok_and(|status| status.success()) {
             view::print_message(&format!("{program} opened no browser: open the link yourself"));
         }
     };
-    std::thread::Builder::new().spawn(opening).ok();
+    std::thread::Builder::new().spawn(run_opener).ok();
 }
 
 /// Returns a channel that receives one message for each line on stdin.
 fn stdin_lines() -> mpsc::Receiver<()> {
     let (sender, lines) = mpsc::channel(1);
-    let reading = move || {
+    let read_lines = move || {
         let stdin = std::io::stdin();
         while poll(&mut [PollFd::new(&stdin, PollFlags::IN)], None).is_ok() {
             // A background job that reads from its terminal is stopped with SIGTTIN, so read only while in the foreground.
@@ -142,6 +143,6 @@ fn stdin_lines() -> mpsc::Receiver<()> {
             }
         }
     };
-    std::thread::Builder::new().spawn(reading).ok();
+    std::thread::Builder::new().spawn(read_lines).ok();
     lines
 }

@@ -31,7 +31,8 @@ impl Notifier {
     }
 }
 
-/// The most events that one message holds. Thirty lines stay within the 4,096 bytes that ntfy and Telegram allow.
+/// The most events that one message holds. Each event takes one line, and thirty lines stay within the 4,096 bytes that ntfy and
+/// Telegram allow.
 pub(super) const fn joined_max(service: Service) -> usize {
     match service {
         Service::Webhook | Service::Email => 500,
@@ -45,6 +46,7 @@ fn url(to: &Destination) -> Result<Url, ServiceError> {
         .map_err(|_| ServiceError::new("its URL cannot be read"))
 }
 
+/// The destination's credential, such as a bot token or a signing secret. It is empty if there is none.
 fn token(to: &Destination) -> &str {
     std::str::from_utf8(to.secret_token.reveal()).unwrap_or_default()
 }

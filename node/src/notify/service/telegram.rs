@@ -1,6 +1,6 @@
 //! Sends notifications through Telegram's Bot API, and receives answers from it. Text styles are sent as a list of `entities` beside the
 //! text, so there is no markup to escape. Each button carries a ticket, a signed token that names a question and a choice. The leader
-//! fetches presses and replies with `getUpdates`, so the cluster need not be reachable from outside.
+//! fetches button presses and text replies with `getUpdates`, so the cluster need not be reachable from outside.
 
 use std::time::Duration;
 
@@ -16,7 +16,9 @@ use crate::notify::message::Message;
 use crate::notify::text;
 
 pub(in crate::notify) const API: &str = "https://api.telegram.org";
+/// How long Telegram keeps a poll open while there are no updates.
 const POLL_SECONDS: u32 = 50;
+/// The most updates that one poll fetches.
 const UPDATES_MAX: usize = 10;
 const UPDATES_BYTES_MAX: usize = 2 << 20;
 /// The pause between two polls, so that a server that replies immediately does not keep the leader busy.
@@ -24,6 +26,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// The size limit of the pop-up text that Telegram shows after a button press.
 const NOTE_BYTES_MAX: usize = 200;
 
+/// Checks the format of a bot's token and of a chat's id.
 pub(in crate::notify) fn check(token: &str, chat: &str) -> Result<(), Rejected> {
     let is_secret =
         |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
@@ -37,6 +40,7 @@ pub(in crate::notify) fn check(token: &str, chat: &str) -> Result<(), Rejected> 
     })
 }
 
+/// Builds a call of the Bot API method `method`.
 fn request(
     client: &Client,
     to: &Destination,
@@ -93,6 +97,7 @@ pub(in crate::notify) async fn listen(
         let updates = bot.poll(offset, timeout).await?;
         if timeout == 0 {
             for channel in channels {
+                // An empty failure text records that receiving works.
                 listener.record_status(&channel.id, None, "").await;
             }
         }
@@ -110,6 +115,7 @@ pub(in crate::notify) async fn listen(
 struct Bot<'a> {
     listener: &'a Listener,
     client: &'a Client,
+    /// The API address and the token of the bot, which all of `channels` share.
     api: &'a Destination,
     channels: &'a [ChannelRecord],
 }
@@ -139,6 +145,7 @@ impl Bot<'_> {
         }
     }
 
+    /// The channels that send to the chat in which `message` was written.
     fn channels_in(&self, message: &Value) -> impl Iterator<Item = &ChannelRecord> + use<'_> {
         let chat = message["chat"]["id"].as_i64();
         self.channels
@@ -155,7 +162,7 @@ impl Bot<'_> {
         (is_own && verified.is_button()).then_some(verified)
     }
 
-    async fn handle_press(&self, press: &Value, update: i64) -> Result<(), ServiceError> {
+    async fn handle_press(&self, press: &Value, update_id: i64) -> Result<(), ServiceError> {
         let message = &press["message"];
         if self.channels_in(message).next().is_none() {
             return Ok(());
@@ -163,7 +170,7 @@ impl Bot<'_> {
         let Listener { notifier, term } = self.listener;
         let (feedback, answered) = match self.verify_button(&press["data"], message) {
             Some(verified) => {
-                let outcome = verified.press(notifier, &term.raft, &update.to_string()).await?;
+                let outcome = verified.press(notifier, &term.raft, &update_id.to_string()).await?;
                 (outcome.to_string(), outcome.is_answered())
             }
             None => ("Not answered: this button is not valid.".to_owned(), false),
@@ -178,7 +185,7 @@ impl Bot<'_> {
     }
 
     /// Handles a text message as a free-text answer. It must be a reply to a notification, whose first button identifies the question.
-    async fn handle_reply(&self, message: &Value, update: i64) -> Result<(), ServiceError> {
+    async fn handle_reply(&self, message: &Value, update_id: i64) -> Result<(), ServiceError> {
         let Some(free_text) = message["text"].as_str().filter(|_| self.channels_in(message).next().is_some())
         else {
             return Ok(());
@@ -190,7 +197,7 @@ impl Bot<'_> {
         {
             Some(verified) => {
                 let outcome =
-                    verified.answer(notifier, &term.raft, &update.to_string(), ("", free_text)).await?;
+                    verified.answer(notifier, &term.raft, &update_id.to_string(), ("", free_text)).await?;
                 if outcome.is_answered() {
                     self.remove_buttons(original).await;
                 }

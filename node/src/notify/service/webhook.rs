@@ -13,10 +13,12 @@ use crate::notify::http::{self, ServiceError};
 use crate::notify::message::{Message, timestamp};
 use crate::notify::ticket::mac;
 
+/// Decodes a signing secret, or returns `None` if it has the wrong format.
 fn key(secret: &str) -> Option<Vec<u8>> {
     BASE64.decode(secret.strip_prefix("whsec_")?.as_bytes()).ok().filter(|key| (24..=64).contains(&key.len()))
 }
 
+/// Checks the format of a signing secret.
 pub(in crate::notify) fn check(secret: &str) -> Result<(), Rejected> {
     key(secret).map(drop).ok_or_else(|| {
         let message = "a signing secret is whsec_ and then 24 to 64 bytes in base64";
@@ -24,6 +26,7 @@ pub(in crate::notify) fn check(secret: &str) -> Result<(), Rejected> {
     })
 }
 
+/// The value of the header `webhook-signature` for the message `id`, sent at the Unix time `seconds`.
 fn signature(secret: &str, id: &str, seconds: u64, body: &str) -> Option<String> {
     let signed = mac(&key(secret)?, format!("{id}.{seconds}.{body}").as_bytes())?;
     Some(format!("v1,{}", BASE64.encode(&signed.finalize().into_bytes())))
