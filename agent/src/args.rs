@@ -105,7 +105,8 @@ pub(crate) struct Trust {
 /// How many runners a host runs at once unless `--slots` is given.
 const SLOTS_DEFAULT: u32 = 1000;
 
-/// The upper limit of `--slots`. The host's list of all its runners must fit in one frame of 1 MiB, at about 100 bytes each.
+/// The upper limit of `--slots`. The host's list of all its runners must fit in one network message of 1 MiB, at about 100 bytes
+/// per runner.
 const SLOTS_MAX: i64 = 5000;
 
 fn parse_label(text: &str) -> Result<(String, String), String> {

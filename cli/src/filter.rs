@@ -3,6 +3,9 @@
 //! The filter is a state machine over bytes, so it recognises a sequence even if it is split between two chunks. Control strings
 //! (OSC, DCS, APC, PM, SOS) are dropped whole, in both their 7-bit and their C1 form, because some terminals answer or execute
 //! them. A carriage return that does not end a line becomes a newline, so that a progress bar stays readable.
+//!
+//! The abbreviations are those of ECMA-48. A CSI sequence begins with `ESC [`, and an SGR sequence is one that ends with `m`. ST is the
+//! string terminator `ESC \`. The C1 controls, U+0080 to U+009F, are one-character forms of such escapes.
 
 /// Longest SGR sequence that is passed on; real ones are under 30 bytes.
 const SGR_BYTES_MAX: usize = 64;
@@ -12,10 +15,13 @@ const STRING_BYTES_MAX: usize = 1024 * 1024;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
+    /// In plain text, outside any sequence.
     Ground,
+    /// Just after ESC.
     Escape,
     /// After ESC and an intermediate byte, as in charset selection. One final byte follows.
     EscapeIntermediate,
+    /// Inside a CSI sequence that may still turn out to be SGR.
     Csi,
     /// Inside a CSI sequence that is too long or malformed. It is skipped up to its final byte.
     CsiIgnored,
@@ -30,12 +36,18 @@ enum State {
 #[derive(Debug)]
 pub struct LogFilter {
     state: State,
+    /// Whether SGR sequences pass.
     colour: bool,
+    /// The parameters of the current CSI sequence so far.
     sgr: Vec<u8>,
+    /// How many characters of the current control string have been skipped.
     string_bytes: usize,
     utf8: Utf8,
+    /// Whether nothing has been printed since the last newline.
     line_empty: bool,
+    /// Whether a carriage return has followed text on this line. It becomes a newline if more text follows.
     return_pending: bool,
+    /// Whether the last SGR sequence that passed was not a reset, so that a colour may be on.
     sgr_active: bool,
 }
 
@@ -201,6 +213,7 @@ pub fn one_line(text: &str) -> String {
 struct Utf8 {
     bytes: [u8; 4],
     len: usize,
+    /// The length of the character being decoded; 0 between characters.
     expected_len: usize,
 }
 
@@ -242,6 +255,7 @@ impl Utf8 {
         Some(text.and_then(|t| t.chars().next()).unwrap_or(char::REPLACEMENT_CHARACTER))
     }
 
+    /// Discards a partly decoded character, and returns whether there was one.
     fn take_incomplete(&mut self) -> bool {
         std::mem::take(&mut self.expected_len) > 0
     }

@@ -17,7 +17,7 @@ const GRACE: Duration = Duration::from_secs(2);
 static COMMAND_HANDLES_SIGNALS: AtomicBool = AtomicBool::new(false);
 static IS_PROMPTING: AtomicBool = AtomicBool::new(false);
 
-/// Turns this handling off, for a command that handles the signals itself.
+/// Stops this module from reacting to signals, for a command that handles the signals itself.
 pub(crate) fn leave_to_command() {
     COMMAND_HANDLES_SIGNALS.store(true, Ordering::Relaxed);
 }
@@ -42,6 +42,7 @@ pub(crate) async fn interruptible(command: impl Future<Output = Result<ExitCode>
     }
 }
 
+/// Waits for a signal, gives the command time to end by itself, and then exits the process.
 fn run_watchdog() -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     let code = runtime.block_on(async { io::Result::Ok(Signals::listen()?.next().await) })?;
@@ -52,6 +53,7 @@ fn run_watchdog() -> io::Result<()> {
     std::process::exit(code.into())
 }
 
+/// The listeners for SIGINT, SIGTERM and SIGHUP, in that order.
 struct Signals([Signal; 3]);
 
 impl Signals {
@@ -67,13 +69,13 @@ impl Signals {
     async fn next(&mut self) -> u8 {
         let [interrupt, terminate, hangup] = &mut self.0;
         loop {
-            let number = tokio::select! {
+            let signal_number = tokio::select! {
                 _ = interrupt.recv() => 2,
                 _ = terminate.recv() => 15,
                 _ = hangup.recv() => 1,
             };
             if !COMMAND_HANDLES_SIGNALS.load(Ordering::Relaxed) {
-                return 128 + number;
+                return 128 + signal_number;
             }
         }
     }

@@ -1,10 +1,11 @@
 //! The audit chain, which makes tampering with the event log detectable. Each event has a hash, its link, and the first event of a person's
 //! request also records that request.
 //!
-//! A link is the SHA-256 of the previous link and the event's canonical bytes (its one deterministic serialisation), which include id,
-//! actor and command. The event log is counted and trimmed in segments, which are runs of consecutive events. Each segment's row stores the
-//! link before its first event, so a trimmed log can still be verified, and the link of its last event, so snapshots and backups include
-//! the newest link.
+//! A link is the SHA-256 of the previous link and the event's canonical bytes. Those are a deterministic serialisation of the event,
+//! including its id, actor and command.
+//!
+//! The event log is counted and trimmed in *segments*, which are runs of consecutive events. Each segment's row stores two links. The link
+//! before its first event lets a trimmed log be verified. The link of its last event puts the newest link into snapshots and backups.
 //!
 //! The text written here is hashed into links, so the wording for an existing cluster version must never change (rule P22 in
 //! docs/protocol.md).
@@ -44,6 +45,7 @@ pub struct AuditRecord {
     /// Space-separated `name=value` pairs, at most [`TEXT_BYTES_MAX`] bytes. No secrets: only the names of environment variables, and
     /// the identifiers of keys and tokens.
     pub arguments: String,
+    /// `done` or `refused`.
     pub outcome: Cow<'static, str>,
 }
 
@@ -54,7 +56,7 @@ pub(crate) const DONE: &str = "done";
 /// replicated state (rule P22).
 pub(crate) const REFUSED: &str = "refused";
 
-/// Ends arguments that were truncated. Complete arguments never end like this, because a value with a space is quoted.
+/// The suffix of arguments that were truncated. Complete arguments never end like this, because a value with a space is quoted.
 const TRUNCATION_MARK: &str = " [truncated]";
 
 impl AuditRecord {
@@ -101,7 +103,7 @@ impl State {
         self.segments().next_back().and_then(|newest| newest.chain).map(|chain| chain.head)
     }
 
-    /// The link before a segment's first event in the audit chain.
+    /// The link before the event `first`; `None` unless a segment of the audit chain begins with that event.
     #[must_use]
     pub fn link_before(&self, first: EventId) -> Option<Link> {
         self.segments()
@@ -115,7 +117,8 @@ impl State {
 pub(crate) struct Arguments(String);
 
 impl Arguments {
-    fn name(&mut self, name: &str) {
+    /// Begins a pair by writing `name=`.
+    fn push_name(&mut self, name: &str) {
         if !self.0.is_empty() {
             self.0.push(' ');
         }
@@ -124,7 +127,7 @@ impl Arguments {
     }
 
     pub(crate) fn add(&mut self, name: &str, value: impl fmt::Display) {
-        self.name(name);
+        self.push_name(name);
         // Writing to a string cannot fail.
         write!(self.0, "{value}").ok();
     }
@@ -133,19 +136,19 @@ impl Arguments {
     pub(crate) fn add_quoted(&mut self, name: &str, words: impl IntoIterator<Item = impl AsRef<str>>) {
         for (at, word) in words.into_iter().enumerate() {
             if at == 0 {
-                self.name(name);
+                self.push_name(name);
             } else {
                 self.0.push(',');
             }
-            self.word(word.as_ref());
+            self.push_word(word.as_ref());
             if self.0.len() > TEXT_BYTES_MAX {
                 return;
             }
         }
     }
 
-    /// Quotes the word where it would be ambiguous. Does not use `{:?}`, whose escaping differs between compilers.
-    fn word(&mut self, word: &str) {
+    /// Writes the word, in quotes if it would otherwise be ambiguous. Does not use `{:?}`, whose escaping differs between compilers.
+    fn push_word(&mut self, word: &str) {
         let plain = |byte: u8| (byte > b' ') & !matches!(byte, 0x7f | b'"' | b',' | b'\\');
         // `fold` and `&` avoid short-circuiting, so that the compiler can check many bytes at once.
         if !word.is_empty() && word.bytes().fold(true, |all, byte| all & plain(byte)) {
@@ -220,10 +223,10 @@ mod tests {
         assert_eq!(lab.set_quota("nothing", 4).unwrap_err().code, Code::ProjectNotFound);
         let refused = record("set_quota", "project=nothing max_runners=4", REFUSED);
         assert_eq!(newest(&lab), (EventKind::CommandRefused, refused));
-        let rest = |state: &State| {
+        let other_rows = |state: &State| {
             state.rows().filter(|row| row.table() != crate::Table::Segment).collect::<Vec<_>>()
         };
-        assert_eq!(rest(&lab.state), rest(&before));
+        assert_eq!(other_rows(&lab.state), other_rows(&before));
         lab.cordon("a", false).unwrap();
         let applied = record("cordon_host", "host=a cordoned=false", DONE);
         assert_eq!(newest(&lab), (EventKind::CommandApplied, applied));
@@ -238,6 +241,7 @@ mod tests {
     fn a_retry_is_audited_once() {
         let mut lab = Lab::new();
         lab.create_project("web", 2).unwrap();
+        // A new request id, which is a UUID v7.
         let request = lab.v7(0);
         lab.launch_with_request("web", request).unwrap();
         let events = lab.changes.events().len();

@@ -1,5 +1,5 @@
-//! A bearer is a secret that replaces a client certificate: an API token, the cookie of an admitted browser (a device), or a one-time link
-//! that admits a device. The API uses this module to look them up.
+//! A *bearer* is a secret that replaces a client certificate. There are three kinds: an API token, the cookie of a device, and a one-time
+//! link that admits a device. A *device* is a browser that a person has admitted. The API uses this module to look bearers up.
 //!
 //! Each bearer is a row in the table of registered keys, stored under a hash of its secret. So whatever revokes a person's keys also
 //! revokes their bearers, closes their open connections, and lists them in the node's `removed-keys` file.
@@ -16,9 +16,11 @@ use crate::time::{DAY_MS, Millis};
 pub const LINK_MS: u64 = 300_000;
 /// How long a device stays admitted, so that a phone that was lost unnoticed loses access after three months.
 pub const DEVICE_MS: u64 = 90 * DAY_MS;
+/// How long an API token is valid by default.
 pub const TOKEN_MS_DEFAULT: u64 = 30 * DAY_MS;
+/// The longest lifetime that an API token may be given.
 pub const TOKEN_MS_MAX: u64 = 366 * DAY_MS;
-/// The most valid devices and links that one person may have. As many expired or revoked ones are remembered.
+/// The most valid devices and links that one person may have. Up to the same number of expired or revoked ones are remembered.
 pub const DEVICES_MAX: usize = 32;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -41,8 +43,8 @@ pub struct Bearer {
     pub expires_at: Millis,
 }
 
-/// The key under which a secret is registered. The hash is hashed again, so that a caller cannot choose one that equals the hash of
-/// somebody's public key.
+/// The key under which a secret is registered. It has the type of a public key's hash (`SpkiHash`), since both share a table.
+/// The secret's hash is hashed again, so that a caller cannot choose a value that equals the hash of somebody's public key.
 #[must_use]
 pub fn key_of(secret_sha256: &[u8; 32]) -> SpkiHash {
     canonical::hash(&("bearer", secret_sha256))

@@ -1,12 +1,15 @@
 //! The changes of a runner's state that several commands share: ending it, queueing it again, marking it lost and asking it to stop.
 //!
-//! An epoch is one start of a runner. An ended runner is settled once it is proven that none of its processes is left. A runner is lost
-//! while the cluster cannot tell whether it runs. A project may have only so many runners at once; a runner that counts towards that limit
-//! is `admitted` and holds a quota place. A fence is the leader's declaration that runners on a silent host are dead, so that they may
-//! start elsewhere; it is said to cover those runners. A parked session has released its host, and resumes later. `god` is an operator's
-//! reason for exempting a runner from quotas and budgets, and is empty for other runners. Cluster version 6 fixed bugs of the first
-//! release; until an operator raises a cluster to that version, the old behaviour stays, so that old and new nodes apply entries
-//! identically.
+//! - An *epoch* is one start of a runner.
+//! - An ended runner is *settled* once it is proven that none of its processes is left.
+//! - A runner is *lost* while the cluster cannot tell whether it runs.
+//! - A project may have only so many runners at once. A runner that counts towards that limit is `admitted`, and holds a *quota place*.
+//! - A *fence* is the leader's declaration that runners on a silent host are dead, so that they may start elsewhere.
+//! - A *parked* session has released its host, and resumes later.
+//! - A runner's `marks` are notes about its current start, such as that it is moving or parked.
+//!
+//! Cluster version 6 fixed bugs of the first release. Until an operator raises a cluster to that version, the old behaviour stays, so that
+//! old and new nodes apply entries identically.
 
 use std::sync::Arc;
 
@@ -54,18 +57,20 @@ pub(crate) struct End {
 
 /// Ends a live runner and records how. If [`end::decide`] restarts it, the runner is queued again now, or later by [`settle`] if some of
 /// its processes may be left.
-pub(crate) fn end_epoch(tx: &mut Tx<'_>, runner: RunnerRecord, mut how: End) {
-    owner::detect_failed_start(&runner, &mut how);
-    let mut next = end::decide(&runner, &how, tx.now());
-    if !owner::record_end_and_may_resume(tx, &runner, &how.reason) {
-        (next, how.reason) = (Next::Stays, owner::LOST_THREE_HOSTS.into());
+pub(crate) fn end_epoch(tx: &mut Tx<'_>, runner: RunnerRecord, mut ending: End) {
+    owner::detect_failed_start(&runner, &mut ending);
+    let mut next = end::decide(&runner, &ending, tx.now());
+    // A session does not resume by itself once too many hosts have died under it.
+    if !owner::record_end_and_may_resume(tx, &runner, &ending.reason) {
+        (next, ending.reason) = (Next::Stays, owner::LOST_THREE_HOSTS.into());
     }
     if next == Next::GaveUp {
-        (how.state, how.reason) = (RunnerState::Failed, RESTART_LIMIT.into());
+        (ending.state, ending.reason) = (RunnerState::Failed, RESTART_LIMIT.into());
     }
     let project = runner.project.clone();
-    let parked = parking::mark_after(&runner, &how).filter(|_| matches!(next, Next::Again { .. }));
-    let runner = record_end(tx, runner, how);
+    let parked = parking::mark_after(&runner, &ending).filter(|_| matches!(next, Next::Again { .. }));
+    let runner = record_end(tx, runner, ending);
+    // The `boot` mark says that the runner ran under an earlier boot of its host. It is needed only until the runner is settled.
     let boot = runner.marks.boot.filter(|_| !runner.settled);
     let marks = Marks { boot, moves: false, parked, ..runner.marks };
     let runner = RunnerRecord { restart_wanted: false, marks, ..runner };
@@ -84,17 +89,17 @@ pub(crate) fn end_epoch(tx: &mut Tx<'_>, runner: RunnerRecord, mut how: End) {
 
 /// Marks an ended runner as settled, and restarts it if that was decided at its end (rules P8, P15).
 pub(crate) fn settle(tx: &mut Tx<'_>, runner: RunnerRecord) {
-    let continues = runner.restart_wanted && tx.state().live_runner_named(&runner.name).is_none();
+    let will_restart = runner.restart_wanted && tx.state().live_runner_named(&runner.name).is_none();
     let marks = Marks { boot: None, ..runner.marks };
     let now = tx.now();
     // The runner waits out the rest of its back-off; there is no wait if it is not restarted.
     let retry = runner.retry.clone().map(|retry| {
-        let left_ms = if continues { retry.not_before.since(now) } else { 0 };
+        let left_ms = if will_restart { retry.not_before.since(now) } else { 0 };
         retry.after(now, left_ms)
     });
     let runner = RunnerRecord { settled: true, restart_wanted: false, marks, retry, ..runner };
     tx.put_runner(runner.clone());
-    if continues {
+    if will_restart {
         requeue(tx, runner, LEFTOVERS_GONE);
     }
 }
@@ -102,8 +107,8 @@ pub(crate) fn settle(tx: &mut Tx<'_>, runner: RunnerRecord) {
 /// The reason of a start that had to wait for the last start's leftover processes to exit.
 const LEFTOVERS_GONE: &str = "nothing of its last start is left";
 
-/// Ends an epoch whose end no host reported, but which is proven or which an operator has declared (rules P8, P15). An epoch that had
-/// already ended becomes settled.
+/// Ends an epoch without a report from its host, because its end is proven or an operator has declared it (rules P8, P15). An epoch that
+/// had already ended becomes settled.
 pub(crate) fn close_epoch(tx: &mut Tx<'_>, runner: RunnerRecord, reason: &str) {
     if !tx.state().is_at(VERSION_6) {
         return version_5::close_epoch(tx, runner, reason);
@@ -117,7 +122,7 @@ pub(crate) fn close_epoch(tx: &mut Tx<'_>, runner: RunnerRecord, reason: &str) {
 
 /// Records the end, with its event.
 pub(crate) fn record_end(tx: &mut Tx<'_>, mut runner: RunnerRecord, end: End) -> RunnerRecord {
-    let leftovers = end.exit.as_ref().is_some_and(|exit| !exit.leftovers.is_empty());
+    let has_leftovers = end.exit.as_ref().is_some_and(|exit| !exit.leftovers.is_empty());
     runner.state = end.state;
     runner.exit = end.exit.map(Arc::new);
     runner.reason = end.reason;
@@ -127,7 +132,7 @@ pub(crate) fn record_end(tx: &mut Tx<'_>, mut runner: RunnerRecord, end: End) ->
         retry.not_before = Millis(0);
     }
     runner.ended_at = Some(tx.now());
-    runner.settled = end.settled && !leftovers;
+    runner.settled = end.settled && !has_leftovers;
     let kind = match end.state {
         RunnerState::Failed => EventKind::RunnerFailed,
         _ => EventKind::RunnerStopped,
@@ -140,14 +145,15 @@ pub(crate) fn record_end(tx: &mut Tx<'_>, mut runner: RunnerRecord, end: End) ->
 /// Makes an ended, settled runner pending again: same id, and a new epoch once it is placed. `why` is for the event.
 pub(crate) fn requeue(tx: &mut Tx<'_>, runner: RunnerRecord, why: &str) {
     let runner = if tx.state().is_at(VERSION_6) { with_last_start(runner) } else { runner };
+    // `spec.god` is an operator's reason for exempting the runner from quotas. It is empty for a normal runner.
     let admitted = !runner.spec.god.is_empty() || has_quota_place(tx, &runner.project);
     let queued = tx.next_place();
-    let waits = runner.retry.as_ref().is_some_and(|retry| retry.not_before > Millis(0));
+    let is_backing_off = runner.retry.as_ref().is_some_and(|retry| retry.not_before > Millis(0));
     let parked = runner.marks.parked;
     let reason = match (admitted, parked) {
         (false, _) => QUOTA_REACHED,
         (true, Some(parked)) => parked.reason.as_str(),
-        (true, None) if waits => RESTART_BACKOFF,
+        (true, None) if is_backing_off => RESTART_BACKOFF,
         (true, None) => "",
     };
     let runner = RunnerRecord {
@@ -166,7 +172,7 @@ pub(crate) fn requeue(tx: &mut Tx<'_>, runner: RunnerRecord, why: &str) {
     tx.put_runner(runner);
 }
 
-/// Adds the start that has ended to the runner's history: its host, which has the output, and its exit.
+/// Adds the start that has ended to the runner's history. The entry names the start's exit, and the host that keeps its output.
 fn with_last_start(mut runner: RunnerRecord) -> RunnerRecord {
     let Some((epoch, host)) = runner.epoch.zip(runner.host) else { return runner };
     let mut exit = runner.exit.as_deref().cloned().unwrap_or_default();
@@ -245,6 +251,7 @@ pub(crate) fn clear_lost(tx: &mut Tx<'_>, runner: RunnerRecord) {
 /// What is to follow when a runner has stopped as asked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AfterStop {
+    /// It stays ended.
     End,
     /// It restarts, whatever ended it.
     Restart,
@@ -258,9 +265,9 @@ pub(crate) fn ask_to_stop(tx: &mut Tx<'_>, runner: RunnerRecord, force: bool, af
         Want::Stop { force: forced } => Want::Stop { force: forced || force },
         Want::Run => Want::Stop { force },
     };
-    let again = after != AfterStop::End;
+    let wants_restart = after != AfterStop::End;
     let marks = Marks { moves: after == AfterStop::Move && tx.state().is_at(VERSION_6), ..runner.marks };
-    if want == runner.want && again == runner.restart_wanted && marks == runner.marks {
+    if want == runner.want && wants_restart == runner.restart_wanted && marks == runner.marks {
         return;
     }
     let reason = match (after, force) {
@@ -272,5 +279,5 @@ pub(crate) fn ask_to_stop(tx: &mut Tx<'_>, runner: RunnerRecord, force: bool, af
     };
     tx.runner_event(EventKind::RunnerStopRequested, &runner, reason);
     let stop_request_id = tx.request_id.or(runner.stop_request_id);
-    tx.put_runner(RunnerRecord { want, restart_wanted: again, stop_request_id, marks, ..runner });
+    tx.put_runner(RunnerRecord { want, restart_wanted: wants_restart, stop_request_id, marks, ..runner });
 }

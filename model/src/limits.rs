@@ -1,6 +1,8 @@
 //! The size limits of commands and tables, each with its reason, and the functions with which commands check them.
 //!
 //! Some limits were raised in cluster version 6. An older cluster keeps the lower ones, so that old and new nodes accept the same entries.
+//!
+//! A *spec* is the description of what a runner runs. In the checks, `next` is the advice that a refusal gives to the user.
 
 use crate::cluster::ClusterRecord;
 use crate::command::VERSION_6;
@@ -14,7 +16,7 @@ use crate::state::State;
 /// can hold.
 pub const SPEC_BYTES_MAX: usize = 512 * 1024;
 
-/// Maximum arguments of a command, and maximum variables: each adds some bytes on the wire.
+/// The most arguments of a command, and also the most environment variables. Each adds some bytes on the wire.
 pub const ARGV_MAX: usize = 16 * 1024;
 
 /// [`SPEC_BYTES_MAX`] and [`ARGV_MAX`] before cluster version 6 (rule P22).
@@ -44,7 +46,8 @@ pub const RUNNERS_LIVE_MAX: usize = 1_200_000;
 /// [`RUNNERS_LIVE_MAX`] before cluster version 6 (rule P22).
 pub const RUNNERS_LIVE_MAX_BEFORE: usize = 200_000;
 
-/// The most runners that one entry kills, because no other entry or read is served meanwhile. The first release could not kill more.
+/// The most runners that one log entry kills. It is limited because no other entry or read is served meanwhile. The value is the most
+/// that could be live in the first release.
 pub const KILLED_MAX: usize = RUNNERS_LIVE_MAX_BEFORE;
 
 /// The most projects. Each becomes a metric label.
@@ -54,11 +57,11 @@ pub const PROJECTS_MAX: usize = 10_000;
 pub const HOSTS_MAX: usize = 20_000;
 
 /// The most forgotten hosts that a restored cluster waits for (rule P30). A host is forgotten if it joined after the backup was taken. Each
-/// one delays every runner that it might be running, so more are recorded only when some have rejoined.
+/// such host delays every runner that it might be running. Beyond this limit, further hosts are recorded only once some have rejoined.
 pub const FORGOTTEN_MAX: usize = 256;
 
-/// The most join tokens, including used and expired ones, which are kept for a day. It lets every host of the largest cluster join twice in
-/// that day. A token takes 200 bytes.
+/// The most join tokens, including used and expired ones, which are kept for a day. The limit lets every host of the largest cluster join
+/// twice in that day. A token takes 200 bytes.
 pub const TOKENS_MAX: usize = 2 * HOSTS_MAX;
 
 /// The most users. They are never deleted and take 500 bytes each; this allows a new user every minute for months.
@@ -81,7 +84,7 @@ pub(crate) fn users_max(cluster: Option<&ClusterRecord>) -> usize {
     }
 }
 
-/// Whether the cluster may have this many live runners.
+/// Checks that the cluster may have this many live runners, which are those that have not ended.
 pub(crate) fn check_live(state: &State, runners: usize) -> Result<(), Rejected> {
     let (max, next) = match state.is_at(VERSION_6) {
         true => (RUNNERS_LIVE_MAX, "wait until some end"),
@@ -135,10 +138,12 @@ pub(crate) fn check_command(state: &State, field: &str, command: &[String]) -> R
     check_size(state, field, "an argument's length in bytes", lengths().max().unwrap_or(0), WORD_BYTES_MAX)
 }
 
+/// [`SPEC_BYTES_MAX`] and [`ARGV_MAX`], or their equivalents for the cluster's version.
 fn spec_bounds(state: &State) -> (usize, usize) {
     if state.is_at(VERSION_6) { (SPEC_BYTES_MAX, ARGV_MAX) } else { SPEC_BOUNDS_BEFORE }
 }
 
+/// Refuses a `size` above `max`. `field` names the request's field, and `what` names the quantity in the message.
 fn check_size(state: &State, field: &str, what: &str, size: usize, max: usize) -> Result<(), Rejected> {
     if size <= max {
         return Ok(());
@@ -224,7 +229,8 @@ pub(crate) fn check_spec(state: &State, spec: &RunnerSpec) -> Result<(), Rejecte
     check_policies(spec)
 }
 
-/// Refuses a restart policy for a `keep` runner, which by definition is never replaced when its host loses contact (rule P9).
+/// Refuses a restart policy together with `OnDisconnect::Keep`. Such a runner keeps running when its host loses contact, and so must never
+/// be replaced (rule P9).
 fn check_policies(spec: &RunnerSpec) -> Result<(), Rejected> {
     if spec.restart != RestartPolicy::Never && spec.on_disconnect == OnDisconnect::Keep {
         let message = "a runner that restarts by itself cannot be kept when its host is lost";

@@ -1,5 +1,7 @@
-//! The order in which the pending runners of one project start, which the scheduler iterates over. A batch is the runners of one launch
-//! that must start together. `god` is an operator's reason for exempting a runner from quotas and budgets, and is empty for other runners.
+//! The order in which the pending runners of one project start. The scheduler iterates over them in this order.
+//!
+//! A *batch* is the runners of one launch that must start together. A runner's field `queued` is its [`QueuePlace`]: the log index at which
+//! it became pending, and an ordinal within that log entry.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::iter::Peekable;
@@ -30,7 +32,9 @@ type Fingerprint = u64;
 /// Iterates over a project's pending runners of all priorities, in the order in which they should start.
 #[derive(Debug)]
 pub struct InOrder<'a> {
+    /// The runners that are still to come, for each priority.
     levels: Vec<Peekable<btree_map::Values<'a, (QueuePlace, RunnerId), Pending>>>,
+    /// The fingerprints given to [`Self::skip_all`].
     skipped: BTreeSet<Fingerprint>,
 }
 
@@ -53,14 +57,14 @@ impl<'a> Iterator for InOrder<'a> {
             let head_start = i128::from(runner.spec.priority) * i128::from(PRIORITY_STEP_MS);
             (i128::from(runner.created_at.0) - head_start, runner.queued)
         };
-        let first = match self.levels.len() {
+        let next_level = match self.levels.len() {
             1 => 0,
             _ => {
                 let levels = self.levels.iter_mut().enumerate();
                 levels.filter_map(|(at, level)| Some((sort_key(&level.peek()?.1), at))).min()?.1
             }
         };
-        self.levels[first].next().map(|(_, runner)| &**runner)
+        self.levels[next_level].next().map(|(_, runner)| &**runner)
     }
 }
 
@@ -99,13 +103,13 @@ impl PriorityLevels {
         &'a self,
         runner: &RunnerRecord,
     ) -> impl Iterator<Item = &'a RunnerRecord> + use<'a> {
-        let (batch, lowest) = (runner.batch(), RunnerId::from_random([0; RunnerId::LENGTH]));
+        let (batch, lowest_id) = (runner.batch(), RunnerId::from_random([0; RunnerId::LENGTH]));
         let from_batch_on = self
             .0
             .get(&runner.spec.priority)
             .zip(batch)
             .into_iter()
-            .flat_map(move |(level, first)| level.range((first, lowest)..));
+            .flat_map(move |(level, first)| level.range((first, lowest_id)..));
         from_batch_on.map(|(_, (_, other))| &**other).take_while(move |other| other.batch() == batch)
     }
 }
@@ -114,8 +118,10 @@ impl RunnerRecord {
     /// Identifies the runner's batch by the queue position of the batch's first runner. Only a runner's first start belongs to a batch.
     #[must_use]
     pub fn batch(&self) -> Option<QueuePlace> {
-        let waits = self.spec.together && self.state == RunnerState::Pending && self.restarts == 0;
-        waits.then(|| QueuePlace { ordinal: self.queued.ordinal.saturating_sub(self.ordinal), ..self.queued })
+        let is_in_batch = self.spec.together && self.state == RunnerState::Pending && self.restarts == 0;
+        // `self.ordinal` is the runner's position among the runners of its launch.
+        is_in_batch
+            .then(|| QueuePlace { ordinal: self.queued.ordinal.saturating_sub(self.ordinal), ..self.queued })
     }
 }
 
@@ -130,6 +136,7 @@ impl RunnerSpec {
 /// Refuses a batch that is larger than the project's quota of runners. It could never start, and would block the quota for ever.
 pub(crate) fn check_batch(project: &ProjectRecord, spec: &RunnerSpec, count: usize) -> Result<(), Rejected> {
     let ProjectRecord { name, max_runners, .. } = project;
+    // `spec.god` is an operator's reason for exempting the launch from quotas. It is empty for a normal launch.
     if !spec.together || !spec.god.is_empty() || count <= *max_runners as usize {
         return Ok(());
     }

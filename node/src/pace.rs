@@ -11,13 +11,13 @@ use tokio::time::Instant;
 pub(crate) struct Pace {
     pause: Duration,
     /// Nothing is taken before this time.
-    next: Option<Instant>,
+    paused_until: Option<Instant>,
 }
 
 impl Pace {
-    /// At least `pause` between two batches.
+    /// Leaves at least `pause` between two batches.
     pub(crate) const fn new(pause: Duration) -> Self {
-        Self { pause, next: None }
+        Self { pause, paused_until: None }
     }
 
     /// Waits until the pause is over and an item is available, then moves up to `limit` items into `batch`.
@@ -33,13 +33,13 @@ impl Pace {
             tokio::time::sleep_until(pause_end).await;
         }
         let taken = items.recv_many(batch, limit).await;
-        self.next = Some(Instant::now() + self.pause);
+        self.paused_until = Some(Instant::now() + self.pause);
         taken
     }
 
     /// When the current pause ends, or `None` if it is over.
     fn pause_end(&self, now: Instant) -> Option<Instant> {
-        self.next.filter(|next| *next > now)
+        self.paused_until.filter(|end| *end > now)
     }
 }
 
@@ -54,7 +54,7 @@ mod tests {
         let now = Instant::now();
         let mut pace = Pace::new(PAUSE);
         assert_eq!(pace.pause_end(now), None);
-        pace.next = Some(now + PAUSE);
+        pace.paused_until = Some(now + PAUSE);
         assert_eq!(pace.pause_end(now), Some(now + PAUSE));
         assert_eq!(pace.pause_end(now + PAUSE), None);
     }

@@ -19,7 +19,7 @@ pub mod clock_reset {
     pub use crate::api::clock_reset::{DECIDED_WITHIN, RESETS_MAX, is_ahead, reset};
 }
 
-/// Budgets and schedules.
+/// The logic of budgets, which limit spending, and of schedules, which launch runners at set times.
 pub mod spending {
     pub use crate::cron::next as next_time;
     pub use crate::leader::schedules::due;

@@ -14,6 +14,7 @@ use crate::error::OpenError;
 /// The storage format of both databases. A node refuses to open a database with a higher number (rule P22 in docs/protocol.md).
 pub(crate) const FORMAT: u32 = 1;
 
+// The names of the column families.
 pub(crate) const LOGS: &str = "logs";
 pub(crate) const META: &str = "meta";
 pub(crate) const ROWS: &str = "rows";
@@ -23,13 +24,14 @@ pub(crate) const RUNNER_EVENTS: &str = "runner_events";
 const LOG_FAMILIES: [&str; 2] = [LOGS, META];
 pub(crate) const STATE_FAMILIES: [&str; 4] = [ROWS, EVENTS, RUNNER_EVENTS, META];
 
-/// The size of each column family's memtable. It keeps an idle node under 60 MiB, and a background flush takes only tens of milliseconds.
+/// The size of each column family's memtable. With this size an idle node stays under 60 MiB, and a background flush takes only tens of
+/// milliseconds.
 const WRITE_BUFFER_BYTES: usize = 8 << 20;
 
 /// Limits the write-ahead log (WAL) files of unflushed memtables, and so the time that RocksDB needs to replay them at startup.
 const WAL_BYTES_MAX: u64 = 64 << 20;
 
-/// RocksDB has the kernel write out a growing file after this many bytes. A slow disk needs a millisecond for them.
+/// RocksDB asks the kernel to write out a growing file each time it has grown by this much. A slow disk needs a millisecond for that.
 const BYTES_PER_SYNC: u64 = 256 << 10;
 
 /// The cache of uncompressed blocks. It can be small, because the log store keeps the newest entries in a cache of its own.
@@ -56,7 +58,7 @@ fn options(create: bool, recovery: Recovery) -> Options {
         Recovery::RefuseDamage => DBRecoveryMode::TolerateCorruptedTailRecords,
         Recovery::KeepPrefix => DBRecoveryMode::PointInTime,
     });
-    // A recycled file has old records after its end, which the tolerant mode cannot tell from damage.
+    // Never reuse a WAL file. It would have old records after its end, which `RefuseDamage` cannot tell from damage.
     options.set_recycle_log_file_num(0);
     options.set_paranoid_checks(true);
     options.set_use_fsync(false);
@@ -109,7 +111,8 @@ pub(crate) fn open_state(path: &Path, create: bool) -> Result<DB, OpenError> {
 
 /// Opens a finished snapshot for reading.
 pub(crate) fn open_snapshot(path: &Path) -> io::Result<DB> {
-    DB::open_cf_for_read_only(&options(false, Recovery::KeepPrefix), path, STATE_FAMILIES, false)
+    let (create, refuse_wal) = (false, false);
+    DB::open_cf_for_read_only(&options(create, Recovery::KeepPrefix), path, STATE_FAMILIES, refuse_wal)
         .map_err(to_io)
 }
 
@@ -132,7 +135,7 @@ pub(crate) fn to_io(error: rocksdb::Error) -> io::Error {
 fn open_error(path: &Path, error: &rocksdb::Error) -> OpenError {
     let message = error.as_ref();
     if error.kind() == ErrorKind::Corruption {
-        return corrupt(named_file(path, message), message);
+        return corrupt(file_to_blame(path, message), message);
     }
     if message.contains("LOCK") || message.contains("lock ") {
         return OpenError::Locked { dir: path.to_path_buf() };
@@ -154,7 +157,7 @@ pub(crate) const RECOVERY_ADVICE: &str = "nothing was changed: restore the data 
      larger cluster, remove this node and let it join again with an empty directory";
 
 /// The file to blame for an error: the one that RocksDB's message names, otherwise the newest write-ahead log, otherwise the directory.
-fn named_file(dir: &Path, message: &str) -> PathBuf {
+fn file_to_blame(dir: &Path, message: &str) -> PathBuf {
     let is_name = |word: &&str| {
         [".log", ".sst", "CURRENT"].iter().any(|end| word.ends_with(end)) || word.contains("MANIFEST-")
     };

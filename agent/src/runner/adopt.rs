@@ -1,6 +1,9 @@
 //! *Adopts* a runner: finds out its state from its directory, and connects to its shim if that is running. A *shim* is the process that
 //! owns one runner's terminal and outlives the agent. Each directory belongs to one *epoch*, one start of a runner.
 //!
+//! A shim's *home* is the directory in which it writes its files. That is the runner's directory, unless the agent's data directory was
+//! moved or replaced while the shim ran.
+//!
 //! If a shim died without writing an exit record, this module kills the remaining processes and writes the record. It never ends a
 //! runner whose shim is alive: only a stop request does that (see [`Launcher::signal_shim`]).
 
@@ -29,24 +32,26 @@ use crate::shim::log::{
 };
 use crate::shim::wire::Record;
 
-/// The connection attempts before a shim counts as unresponsive. A starting shim may not be listening yet.
+/// The number of connection attempts before a shim counts as unresponsive. A starting shim may not be listening yet.
 const CONNECT_TRIES: u32 = 3;
 
 /// The pause between two connection attempts.
 const CONNECT_PAUSE: Duration = Duration::from_millis(700);
 
-/// How often to poll for the exit of a shim that has released its lock: two seconds in total.
+/// How many times to poll for the exit of a shim that has released its lock. At `sweep::PAUSE` apart, that is two seconds in total.
 const EXIT_POLLS_MAX: u32 = 100;
 
 /// The state found in a directory.
 #[derive(Debug)]
 pub enum Adoption {
+    /// The shim is running, and this client is connected to it.
     Live(Client),
     /// The runner is running, but its shim is unreachable. The observation is built from the files in the directory.
     Unresponsive {
         observation: v1::Observation,
         cause: String,
     },
+    /// The runner has ended, and its shim has recorded how.
     Exited(v1::Observation),
     /// The shim died before it could record the end. Its remaining processes have been killed, and the record has been written.
     ShimLost(v1::Observation),
@@ -54,7 +59,7 @@ pub enum Adoption {
     Empty,
 }
 
-/// Why a directory's state could not be determined. It is then neither started nor removed.
+/// Why a directory's state could not be determined. The runner is then not started, and the directory is not removed.
 #[derive(Debug, thiserror::Error)]
 pub enum AdoptError {
     #[error("the runner's directory cannot be read")]
@@ -79,11 +84,12 @@ impl Launcher {
             if attempt > 0 {
                 tokio::time::sleep(CONNECT_PAUSE).await;
             }
+            // `None` means that another process holds the lock.
             let lock = lock::take(&lock_path(dir))?;
-            let Some(home) = self.shim_dir(dir, lock.is_some()).await? else {
+            let Some(home) = self.shim_home(dir, lock.is_some()).await? else {
                 return self.without_shim(dir, lock).await;
             };
-            // If this call took the lock, it releases it: a shim may still be starting.
+            // Release the lock, if it was taken above, because a shim may still be starting.
             drop(lock);
             let Some(identity) = Identity::read(dir)? else { continue };
             match Client::connect(identity.socket_paths(&home)).await {
@@ -111,9 +117,8 @@ impl Launcher {
         Ok(Adoption::Unresponsive { observation: unresponsive::observation(&identity), cause })
     }
 
-    /// The directory in which the running shim of `dir` writes its files; `None` when no shim runs. That is another directory if the
-    /// data directory was moved or replaced. `unlocked` says that no process holds the lock in `dir`.
-    async fn shim_dir(&self, dir: &Path, unlocked: bool) -> Result<Option<PathBuf>, AdoptError> {
+    /// The home of the running shim of `dir`; `None` when no shim runs. `unlocked` says that no other process holds the lock in `dir`.
+    async fn shim_home(&self, dir: &Path, unlocked: bool) -> Result<Option<PathBuf>, AdoptError> {
         if !unlocked {
             return Ok(Some(dir.to_owned()));
         }
@@ -126,6 +131,7 @@ impl Launcher {
                 return Ok(None);
             }
             if let Some(home) = home::of_shim(identity.pid) {
+                // A home elsewhere is ours too, unless another agent runs on the data directory that contains it.
                 let ours = home::is_same(&home, dir) || !home::is_supervised(&home);
                 return if ours { Ok(Some(home)) } else { Err(AdoptError::Copied { pid: identity.pid }) };
             }
@@ -138,6 +144,7 @@ impl Launcher {
     /// Reads a directory whose shim is not running. `lock` keeps a new shim out meanwhile.
     async fn without_shim(&self, dir: &Path, lock: Option<File>) -> Result<Adoption, AdoptError> {
         let record = match exit::read(dir)? {
+            // The shim may have written the record in a home elsewhere.
             None => home::import_files(dir, None)?,
             record => record,
         };

@@ -1,6 +1,6 @@
 //! Starts a shim. A *shim* is the process that owns one runner's terminal and outlives the agent.
 //!
-//! Normally the *zygote*, a small helper process, forks the shim. Without one the agent spawns its own binary; it never forks itself,
+//! Normally the *zygote*, a small helper process, forks the shim. Without a zygote the agent spawns its own binary; it never forks itself,
 //! because it is large. Either way the agent sends one message, the [`Order`], and reads one reply, the [`Readiness`]. An *epoch* is
 //! one start of a runner.
 
@@ -38,13 +38,14 @@ const OWN_PROGRAM: &str = "/proc/self/exe";
 pub struct StartSpec {
     pub runner: String,
     pub epoch: v1::Epoch,
+    /// What to run: the command, its environment, its directory and its terminal.
     pub start: v1::RunnerStart,
     /// The time between SIGTERM and SIGKILL when the runner is stopped.
     pub kill_grace: Duration,
     /// How to contain the runner's processes.
     pub fence: FencePreference,
-    /// The deadline at which the shim kills the runner unless it gets a later one. It is in force before the command is forked (rule
-    /// P10 in docs/protocol.md).
+    /// The deadline at which the shim kills the runner unless a later deadline arrives. It is in force before the command is forked
+    /// (rule P10 in docs/protocol.md).
     pub lease: Lease,
     /// The uid to run the command under; `None` for the agent's own user.
     pub uid: Option<u32>,
@@ -82,11 +83,15 @@ pub struct Launcher {
 
 #[derive(Debug)]
 struct Shared {
+    /// The directory of the shims' sockets.
     sockets: PathBuf,
     zygote: Zygote,
+    /// The binary that shims run.
     program: PathBuf,
+    /// The part of the agent's own environment that commands inherit.
     base: BaseEnvironment,
     boot_id: String,
+    /// The bytes per segment of an output log, and the number of segments kept. 0 means the default.
     log_limits: (u64, u32),
 }
 
@@ -128,6 +133,7 @@ impl Launcher {
         self.modified(|shared| shared.log_limits = (segment_bytes, segments))
     }
 
+    /// Returns a launcher with a changed copy of the settings, and a new handle to the zygote.
     fn modified(self, change: impl FnOnce(&mut Shared)) -> Self {
         let Shared { sockets, zygote, program, base, boot_id, log_limits } = &*self.shared;
         let mut shared = Shared {
@@ -169,6 +175,7 @@ impl Launcher {
         }
         let readiness = tokio::time::timeout(READY_TIMEOUT, self.create_shim(zygote, &key, &order)).await;
         let readiness = readiness.map_err(|_| StartError::Timeout)?.map_err(StartError::Spawn)?;
+        // `taken` means that another shim holds the directory, or that a command has already run in it.
         if readiness.taken {
             return Err(StartError::Exists);
         }
@@ -265,6 +272,7 @@ impl Launcher {
     }
 }
 
+/// Sends the order to the zygote, which forks a shim, and reads the reply.
 async fn request_fork(mut zygote: UnixStream, order: &Order) -> io::Result<Readiness> {
     let sent = zygote.write_all(&order.encode_to_vec()).await.and(zygote.shutdown().await);
     let mut bytes = Vec::new();

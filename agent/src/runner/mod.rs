@@ -1,7 +1,7 @@
 //! The agent's side of its shims. A *shim* is the process that owns one runner's terminal and outlives the agent. This module starts
 //! shims, *adopts* (takes over) those of an earlier agent process, sends them requests, and reads their logs.
 //!
-//! A runner's directory is the source of truth about it. All state here is also in that directory or in the shim, so an agent that dies
+//! A runner's directory is the source of truth about the runner. All state here is also in that directory or in the shim, so an agent that dies
 //! loses nothing.
 
 mod adopt;

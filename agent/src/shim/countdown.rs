@@ -14,19 +14,23 @@ const NS_PER_MS: u64 = 1_000_000;
 /// The deadline of one runner, as its shim counts down to it.
 #[derive(Debug, Clone, Copy)]
 pub struct Countdown {
+    /// Holds the deadline, in ns of CLOCK_BOOTTIME. A deadline of 0 means never.
     lease: wire::Lease,
+    /// The time between the start of the stop sequence and the deadline.
     grace_ms: u64,
     /// Whether all of the runner's processes have exited, so that nothing is left to kill.
     disarmed: bool,
-    began: bool,
-    forced: bool,
+    /// Whether [`Self::due`] has told the shim to begin stopping the runner.
+    stop_begun: bool,
+    /// Whether [`Self::due`] has told the shim to send SIGKILL.
+    kill_ordered: bool,
 }
 
 impl Countdown {
     /// Starts a countdown. `grace_ms` is the time between the start of the stop sequence and the deadline.
     #[must_use]
     pub const fn new(lease: wire::Lease, grace_ms: u64) -> Self {
-        Self { lease, grace_ms, disarmed: false, began: false, forced: false }
+        Self { lease, grace_ms, disarmed: false, stop_begun: false, kill_ordered: false }
     }
 
     /// The current lease, with its deadline.
@@ -35,7 +39,7 @@ impl Countdown {
         self.lease
     }
 
-    /// Accepts a later deadline, and an earlier one only with `lower` (rule P13). Returns true if the deadline changed; the caller must
+    /// Accepts a later deadline, and an earlier one only if `to.lower` is set (rule P13). Returns true if the deadline changed; the caller must
     /// then set the kernel's timer to [`Self::timer_ns`].
     pub fn set(&mut self, to: wire::SetLease) -> bool {
         let earlier = is_earlier(to.deadline_ns, self.lease.deadline_ns);
@@ -46,7 +50,7 @@ impl Countdown {
         true
     }
 
-    /// When the kernel kills the shim, in ns of CLOCK_BOOTTIME (rule P11).
+    /// When a kernel timer kills the shim itself, in ns of CLOCK_BOOTTIME (rule P11). `None` if there is no deadline.
     #[must_use]
     pub const fn timer_ns(&self) -> Option<u64> {
         if self.lease.deadline_ns == 0 || self.disarmed { None } else { Some(self.lease.deadline_ns) }
@@ -63,6 +67,7 @@ impl Countdown {
         self.disarmed = true;
     }
 
+    /// When SIGKILL must be sent, in ms of CLOCK_BOOTTIME.
     fn kill_ms(&self) -> Option<u64> {
         self.timer_ns().map(|deadline_ns| (deadline_ns / NS_PER_MS).saturating_sub(KILL_AHEAD_MS))
     }
@@ -73,10 +78,10 @@ impl Countdown {
         self.kill_ms().map(|kill_ms| kill_ms.min(begin))
     }
 
-    /// When it next needs to be polled, in ms of CLOCK_BOOTTIME.
+    /// When [`Self::due`] must next be called, in ms of CLOCK_BOOTTIME.
     #[must_use]
     pub fn wake_ms(&self) -> Option<u64> {
-        match (self.began, self.forced) {
+        match (self.stop_begun, self.kill_ordered) {
             (false, _) => self.begin_ms(),
             (true, false) => self.kill_ms(),
             (true, true) => None,
@@ -88,11 +93,11 @@ impl Countdown {
         if now_ns / NS_PER_MS < self.begin_ms()? {
             return None;
         }
-        let force = self.is_over(now_ns);
-        let changed = !self.began || (force && !self.forced);
-        self.began = true;
-        self.forced |= force;
-        changed.then_some(force)
+        let must_kill = self.is_over(now_ns);
+        let changed = !self.stop_begun || (must_kill && !self.kill_ordered);
+        self.stop_begun = true;
+        self.kill_ordered |= must_kill;
+        changed.then_some(must_kill)
     }
 }
 

@@ -3,7 +3,8 @@
 //!
 //! It is the same binary as the agent, but has no async runtime: one thread runs one `poll` loop. It reads its start request, the
 //! [`Order`], from stdin and answers with a [`Readiness`] on stdout. From then on it is reachable only through a Unix socket. Its
-//! directory holds all its state: `shim.lock` (locked while it lives), `shim.json`, `exit` and `log/`.
+//! directory holds all its state: `shim.lock` (locked while it lives), `shim.json` (its [`Identity`]), `exit` (the record of how the
+//! runner ended) and `log/`.
 //!
 //! Shims are usually forked by the *zygote*, a small helper process. A *fence* (a cgroup or PID namespace) keeps the runner's processes
 //! together. With a cgroup, the shim's parent stays as its *guardian*, and kills the cgroup when the shim dies.
@@ -71,7 +72,7 @@ pub const SOCKET_PATH_MAX: usize = 108;
 enum Origin {
     /// Exec'd by the agent, which waits for it.
     Spawned,
-    /// Forked by the agent's zygote; its command line is still the zygote's.
+    /// Forked by the agent's zygote; its command line is still the zygote's. The `Title` lets it overwrite that command line.
     Forked(Option<zygote::Title>),
 }
 
@@ -94,7 +95,7 @@ fn run(origin: Origin) -> ! {
 
 /// Sends the answer to the agent, which reads stdout to its end.
 fn send_readiness(readiness: &Readiness) {
-    // If the agent has died meanwhile, the next one finds the state in the directory.
+    // If the agent has died meanwhile, the next agent finds the state in the directory.
     drop(io::stdout().write_all(&readiness.encode_to_vec()).and_then(|()| io::stdout().flush()));
 }
 
@@ -129,8 +130,9 @@ fn start(origin: Origin) -> io::Result<()> {
         Ok(fence) => fence,
         Err(error) => return record_refusal(&order, &dir, "limits_refused", error.to_string()),
     };
+    // The *leaf* is the runner's own cgroup. Without one there is no guardian.
     let Some(leaf) = &fence.leaf else { return run_shim(order, &dir, fence, lock, None) };
-    // This process becomes the guardian. The setting is not inherited, so the shim makes itself a subreaper too.
+    // This process becomes the guardian. A child does not inherit the subreaper setting, so `run_shim` sets it again.
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
     let (read_end, write_end) = rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC)?;
     match fork::fork()? {
@@ -184,7 +186,7 @@ fn is_allowed(stream: &UnixStream) -> bool {
     rustix::net::sockopt::socket_peercred(stream).is_ok_and(|peer| peer.uid == ours || peer.uid.is_root())
 }
 
-/// Durably records a failed start, and reports it.
+/// Durably records a start that failed before the exit file was created, and reports it.
 fn record_refusal(order: &Order, dir: &Path, reason: &str, message: String) -> io::Result<()> {
     let mut state = State::starting(order.runner.clone(), order.epoch, order.boot_id.clone());
     state.failed(reason, message, log::wall_ms());
@@ -207,8 +209,8 @@ fn run_shim(
     fork::set_name(identity::PROCESS_NAME);
     record_panics(dir);
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
-    let inherited = lower_oom_score();
-    let oom_score_adj = order.oom_score_adj.map(|score| score.to_string().into_bytes()).or(inherited);
+    let inherited_score = lower_oom_score();
+    let oom_score_adj = order.oom_score_adj.map(|score| score.to_string().into_bytes()).or(inherited_score);
     let signals = fork::signal_fd()?;
     let prepared = prepare(&order, dir);
     if prepared.is_err() {
@@ -218,7 +220,7 @@ fn run_shim(
         remove_socket(&order);
     }
     let Prepared { exit_file, log, listeners, mut deadline } = prepared?;
-    let (log_dir, size) = (log.dir().to_owned(), size(&order));
+    let (log_dir, size) = (log.dir().to_owned(), terminal_size(&order));
     let mut state = State::starting(order.runner.clone(), order.epoch, order.boot_id.clone());
     let mut started = launch(&order, dir, &fence, size, &oom_score_adj, &deadline);
     if started.as_ref().is_err_and(|failure| failure.namespace) {
@@ -239,6 +241,8 @@ fn run_shim(
     deadline.write_file();
     fork::silence_stdio()?;
     let screen = order.tty.then(|| Screen::new(size));
+    // A size in the order means that the launch came from a terminal. That terminal attaches shortly, and can answer the program's
+    // queries, such as for the cursor position.
     let queries = Queries::new(order.rows > 0, crate::clock::boottime_ms());
     let kill_grace_ms = order.kill_grace_ms;
     let socket = order.socket.clone();
@@ -271,13 +275,13 @@ struct Prepared {
     deadline: Deadline,
 }
 
-/// Creates those resources. If this fails, no exit record is written, so the start can be retried.
+/// Creates the [`Prepared`] resources. If this fails, no exit record is written, so the start can be retried.
 fn prepare(order: &Order, dir: &Path) -> io::Result<Prepared> {
     identity::reserve(dir)?;
     Ok(Prepared {
         deadline: Deadline::arm(order.lease.unwrap_or_default(), order.kill_grace_ms, dir)?,
         exit_file: ExitFile::create(dir)?,
-        log: LogWriter::open(&log::dir(dir), limits(order))?,
+        log: LogWriter::open(&log::dir(dir), log_limits(order))?,
         listeners: Listeners::open(Path::new(&order.socket), dir)?,
     })
 }
@@ -292,10 +296,10 @@ fn launch(
     deadline: &Deadline,
 ) -> Result<(Program, Identity), StartFailure> {
     let mut identity = None;
-    let program = Program::start(order, fence, size, oom_score_adj, |child, kind| {
-        let created = identify(order, child.as_raw_pid(), kind);
+    let program = Program::start(order, fence, size, oom_score_adj, |child, fence_kind| {
+        let created = identify(order, child.as_raw_pid(), fence_kind);
         created.write(dir)?;
-        // The last check of the deadline before the command may exec (rule P10).
+        // The runner must be dead by its deadline. This is the last check before the command may exec (rule P10).
         deadline.check()?;
         identity = Some(created);
         Ok(())
@@ -313,6 +317,7 @@ fn record_panics(dir: &Path) {
     std::panic::set_hook(Box::new(move |panic| drop(std::fs::write(&path, format!("{panic}\n")))));
 }
 
+/// Durably records that the command could not be started, and reports it.
 fn record_failure(mut state: State, exit_file: &ExitFile, failure: StartFailure) -> io::Result<()> {
     state.failed(failure.reason, failure.message, log::wall_ms());
     exit_file.write(state.record())?;
@@ -321,7 +326,7 @@ fn record_failure(mut state: State, exit_file: &ExitFile, failure: StartFailure)
     Ok(())
 }
 
-fn limits(order: &Order) -> Limits {
+fn log_limits(order: &Order) -> Limits {
     let default = Limits::default();
     let segments = usize::try_from(order.log_segments).unwrap_or(default.segments);
     Limits {
@@ -334,7 +339,7 @@ fn limits(order: &Order) -> Limits {
     }
 }
 
-fn size(order: &Order) -> Size {
+fn terminal_size(order: &Order) -> Size {
     if order.rows == 0 || order.cols == 0 { DEFAULT_SIZE } else { Size::clamped(order.rows, order.cols) }
 }
 
@@ -342,7 +347,8 @@ fn remove_socket(order: &Order) {
     drop(std::fs::remove_file(&order.socket));
 }
 
-fn identify(order: &Order, child: i32, kind: fence::Kind) -> Identity {
+/// Builds the content of `shim.json`. `child` is the pid of the forked command.
+fn identify(order: &Order, child: i32, fence_kind: fence::Kind) -> Identity {
     let pid = rustix::process::getpid().as_raw_pid();
     let epoch = order.epoch.unwrap_or_default();
     let start_ticks = |pid| Stat::read(pid).map_or(0, |stat| stat.start_ticks);
@@ -357,7 +363,7 @@ fn identify(order: &Order, child: i32, kind: fence::Kind) -> Identity {
         child_ticks: start_ticks(child),
         boot_id: order.boot_id.clone(),
         socket: PathBuf::from(&order.socket),
-        fence: kind.name().to_owned(),
+        fence: fence_kind.name().to_owned(),
         cgroup: order.fence.as_ref().map(|fence| PathBuf::from(&fence.cgroup)).unwrap_or_default(),
         started_at_unix_ms: i64::try_from(log::wall_ms()).unwrap_or(i64::MAX),
     }

@@ -4,7 +4,9 @@
 //! An *epoch* is one start of a runner. A *desired set* is a node's list of the runners that should run or stop on this host; each item
 //! is an *order*. The agent opens each connection with a *hello* message, and the node accepts it with a *welcome*. The agent renews
 //! the host's lease periodically, and the leader answers each renewal with a *grant*. The host's *seen* index is the highest Raft index
-//! of a desired set that it has applied.
+//! of a desired set that it has applied. The type [`Epoch`] also serves for such Raft positions.
+//!
+//! An *intent* is a runner's empty directory, which the agent creates before it starts the runner.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -22,16 +24,21 @@ use crate::epoch::{Epoch, RunnerKey};
 /// The contents of a runner's directory.
 #[derive(Debug, Clone)]
 pub(super) enum Dir {
+    /// An intent: nothing has been started yet.
     Empty,
     Live(v1::Observation),
+    /// `acknowledged` says that the cluster has confirmed the report of the end.
     Ended { report: v1::Observation, acknowledged: bool },
 }
 
 /// What the cluster knows of one epoch.
 #[derive(Debug, Clone)]
 pub(super) struct Placed {
+    /// Whether the epoch should run, stop or be gone.
     pub(super) want: v1::Want,
+    /// Whether a stop skips the grace period.
     pub(super) force: bool,
+    /// The first report of its end.
     pub(super) ended: Option<v1::Observation>,
     /// The host had seen the placement and did not list the epoch in its hello (rule P14 in docs/protocol.md).
     pub(super) absent: bool,
@@ -40,21 +47,29 @@ pub(super) struct Placed {
 #[derive(Debug)]
 pub(super) struct World {
     pub(super) core: Core,
+    /// What the supervisor has asked for and [`Self::step`] has not yet carried out.
     pub(super) effects: VecDeque<Effect>,
     pub(super) dirs: BTreeMap<RunnerKey, Dir>,
+    /// The seen index as it is synced to disk.
     pub(super) durable_seen: Epoch,
     /// The starts whose directory could not be created.
     missing: BTreeSet<RunnerKey>,
     pub(super) disk_full: bool,
-    /// While this is set, starts fail with it as their cause.
+    /// While this is set, starts fail with this text as their cause.
     pub(super) start_failure: Option<String>,
     /// How often the command of each epoch was executed.
     pub(super) executed: BTreeMap<RunnerKey, u32>,
+    /// The epochs that the cluster has placed on this host.
     pub(super) cluster: BTreeMap<RunnerKey, Placed>,
+    /// The cluster's newest Raft index.
     pub(super) index: u64,
+    /// A number that each restore of the cluster raises.
     pub(super) incarnation: u64,
+    /// Whether the agent is connected to the node.
     pub(super) linked: bool,
+    /// The number of the newest connection.
     pub(super) connection: u64,
+    /// Why the agent has exited, if it has.
     pub(super) finished: Option<HaltCause>,
     pub(super) now_ns: u64,
     /// An older desired set that a lagging node may still send.
@@ -100,9 +115,10 @@ impl World {
         }
     }
 
-    fn input(&mut self, f: impl FnOnce(&mut Core, &mut Effects)) {
+    /// Gives the supervisor one input, queues the resulting effects, and checks its invariants.
+    fn input(&mut self, handle: impl FnOnce(&mut Core, &mut Effects)) {
         let mut out = Effects::new();
-        f(&mut self.core, &mut out);
+        handle(&mut self.core, &mut out);
         self.effects.extend(out);
         self.core.check();
     }
@@ -117,6 +133,7 @@ impl World {
         key
     }
 
+    /// Changes what the cluster wants of an epoch. A wish only ever rises: from run to stop to gone.
     pub(super) fn want(&mut self, key: &RunnerKey, want: v1::Want, force: bool) {
         self.index += 1;
         if let Some(placed) = self.cluster.get_mut(key).filter(|placed| placed.ended.is_none()) {
@@ -125,12 +142,14 @@ impl World {
         }
     }
 
+    /// The desired set with every epoch that has not ended. `full` marks it as complete instead of as a list of changes.
     pub(super) fn desired(&self, full: bool) -> v1::Desired {
         let unended = self.cluster.iter().filter(|(_, placed)| placed.ended.is_none());
         let runners = unended.map(|(key, placed)| order(key, placed)).collect();
         v1::Desired { index: Some(self.position().into()), full, runners, more: false }
     }
 
+    /// The cluster's current Raft position.
     pub(super) fn position(&self) -> Epoch {
         Epoch::new(self.incarnation, self.index)
     }
@@ -239,10 +258,11 @@ impl World {
         self.input(|core, out| on_disk(core, full, out));
     }
 
-    pub(super) fn halt(&mut self, finish: HaltCause) {
-        self.input(|core, out| on_halt(core, finish, "host_stopped", out));
+    pub(super) fn halt(&mut self, cause: HaltCause) {
+        self.input(|core, out| on_halt(core, cause, "host_stopped", out));
     }
 
+    /// Ends the runner's command, if it is running.
     pub(super) fn exit(&mut self, key: &RunnerKey, reason: &str) {
         let Some(Dir::Live(report)) = self.dirs.get(key) else { return };
         let mut report = report.clone();
@@ -321,8 +341,8 @@ impl World {
                 }
             }
             Effect::Send(message) => match *message {
-                ToNode::Observed(full) => {
-                    self.record_ends(&full.runners);
+                ToNode::Observed(observed) => {
+                    self.record_ends(&observed.runners);
                     self.acknowledge();
                 }
                 ToNode::Renewal(renewal) => {
@@ -331,7 +351,7 @@ impl World {
                 }
                 _ => {}
             },
-            Effect::Exit(finish) => self.finished = Some(finish),
+            Effect::Exit(cause) => self.finished = Some(cause),
             Effect::SetDeadline { .. } | Effect::ReportLoad | Effect::Failover(_) => {}
         }
         true
@@ -351,6 +371,7 @@ impl World {
         if !synced {
             return;
         }
+        // The seen index must stay below every start that has no directory.
         let below_missing = self.missing.iter().map(|key| key.epoch().before()).min();
         self.durable_seen = self.durable_seen.max(below_missing.map_or(seen, |below| below.min(seen)));
         for key in keys {
@@ -399,6 +420,7 @@ impl World {
         }
     }
 
+    /// The epochs whose command is running.
     pub(super) fn live(&self) -> BTreeSet<RunnerKey> {
         self.dirs.iter().filter(|(_, dir)| matches!(dir, Dir::Live(_))).map(|(key, _)| key.clone()).collect()
     }

@@ -10,16 +10,16 @@ use crate::view;
 
 /// Creates a request id that contains the given time instead of this machine's.
 pub(super) fn request_id_at(unix_ms: u64) -> Uuid {
-    let since = Duration::from_millis(unix_ms);
-    Uuid::new_v7(Timestamp::from_unix(NoContext, since.as_secs(), since.subsec_nanos()))
+    let since_1970 = Duration::from_millis(unix_ms);
+    Uuid::new_v7(Timestamp::from_unix(NoContext, since_1970.as_secs(), since_1970.subsec_nanos()))
 }
 
-/// Warns that the two clocks differ. Only the user can know which of them is right.
+/// Warns that this machine's clock differs from the cluster's. Only the user can know which of them is right.
 pub(super) fn warn_of_skew(cluster_ms: u64) {
     let local_ms = jiff::Timestamp::now().as_millisecond();
-    let ahead = local_ms.saturating_sub(i64::try_from(cluster_ms).unwrap_or(i64::MAX));
-    let direction = if ahead < 0 { "behind" } else { "ahead of" };
-    let difference = view::time::span(ahead.saturating_abs());
+    let ahead_ms = local_ms.saturating_sub(i64::try_from(cluster_ms).unwrap_or(i64::MAX));
+    let direction = if ahead_ms < 0 { "behind" } else { "ahead of" };
+    let difference = view::time::span(ahead_ms.saturating_abs());
     view::print_message(&format!(
         "note: this machine's clock is {difference} {direction} the cluster's time: set it, or if it is right, run `stratavore cluster \
          clock reset`"

@@ -11,7 +11,7 @@ use crate::client;
 use crate::errors::{Exit, Failure, Result};
 use crate::view;
 
-/// The node checks the servers one after the other, and waits up to ten seconds for each.
+/// The node checks Postgres and RabbitMQ one after the other, and waits up to ten seconds for each.
 const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A component whose health can be checked.
@@ -57,10 +57,10 @@ pub(crate) struct TestArgs {
 /// # Errors
 /// Fails when the cluster cannot be asked.
 pub(crate) async fn run(app: &App, args: HealthArgs) -> Result<ExitCode> {
-    let found = check_health(app, args.component).await?;
-    view::health::print(app.output(), &found, args.verbose)?;
-    let bad = found.iter().any(|part| part.health() == Health::Bad);
-    Ok(if bad { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+    let reports = check_health(app, args.component).await?;
+    view::health::print(app.output(), &reports, args.verbose)?;
+    let is_any_bad = reports.iter().any(|report| report.health() == Health::Bad);
+    Ok(if is_any_bad { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
 /// Prints the health of one component.
@@ -68,26 +68,28 @@ pub(crate) async fn run(app: &App, args: HealthArgs) -> Result<ExitCode> {
 /// # Errors
 /// Fails with the reason and a next step when the component is bad, or when it is required but not configured.
 pub(crate) async fn test(app: &App, args: TestArgs) -> Result<ExitCode> {
-    let found = check_health(app, Some(args.component)).await?;
-    view::health::print(app.output(), &found, false)?;
-    if let Some(part) = found.iter().find(|part| part.health() == Health::Off) {
-        let what = format!("{} is not configured", part.name);
+    let reports = check_health(app, Some(args.component)).await?;
+    let verbose = false;
+    view::health::print(app.output(), &reports, verbose)?;
+    if let Some(report) = reports.iter().find(|report| report.health() == Health::Off) {
+        let what = format!("{} is not configured", report.name);
         if args.required {
             let section = if args.component == Component::Database { "postgresql" } else { "rabbitmq" };
             return Err(Failure::new(Exit::Generic, what)
-                .cause(part.message.clone())
-                .next(format!("set {}.{section}.host on every node", part.name)));
+                .cause(report.message.clone())
+                .next(format!("set {}.{section}.host on every node", report.name)));
         }
         view::print_message(&format!("{what}, so nothing was tested; --required makes that an error"));
     }
-    match found.iter().find(|part| part.health() == Health::Bad) {
+    match reports.iter().find(|report| report.health() == Health::Bad) {
         None => Ok(ExitCode::SUCCESS),
-        Some(part) => Err(Failure::new(Exit::Generic, format!("{} does not work", part.name))
-            .cause(part.message.clone())
-            .next(part.next.clone())),
+        Some(report) => Err(Failure::new(Exit::Generic, format!("{} does not work", report.name))
+            .cause(report.message.clone())
+            .next(report.next.clone())),
     }
 }
 
+/// Asks a node for the health of one component, or with `None` of all.
 async fn check_health(app: &App, component: Option<Component>) -> Result<Vec<ComponentHealth>> {
     let components: Vec<String> = component.iter().map(|component| component.name().to_owned()).collect();
     let answer = app

@@ -112,12 +112,12 @@ pub(crate) async fn run(app: &App, args: ProjectsArgs) -> Result<ExitCode> {
             .cause(format!("there is no project \"{name}\""))
             .next(format!("stratavore new {name}")));
     }
-    let has_none = projects.is_empty();
+    let has_no_projects = projects.is_empty();
     if let Some(state) = &args.state {
         projects.retain(|project| (project.runners > 0) == state.eq_ignore_ascii_case("active"));
     }
     view::project::print(app.output(), &projects, args.verbose)?;
-    if has_none && app.output() == crate::args::Output::Table {
+    if has_no_projects && app.output() == crate::args::Output::Table {
         view::print_message("no projects yet; next: stratavore new NAME");
     }
     OK
@@ -125,6 +125,7 @@ pub(crate) async fn run(app: &App, args: ProjectsArgs) -> Result<ExitCode> {
 
 async fn set(app: &App, project: &str, args: &SetArgs) -> Result<ExitCode> {
     let request = UpdateProjectRequest {
+        // `call` below fills this in.
         request_id: String::new(),
         weight: args.weight,
         time_zone: args.time_zone.clone(),
@@ -132,6 +133,7 @@ async fn set(app: &App, project: &str, args: &SetArgs) -> Result<ExitCode> {
         project: project.into(),
         path: args.path.as_deref().map(|path| new::host_path(Some(path))).transpose()?,
         sets_command: args.agent.is_some() || !args.command.is_empty(),
+        // `--agent` without a command selects that agent's usual command.
         command: args
             .agent
             .filter(|_| args.command.is_empty())
@@ -152,11 +154,8 @@ async fn set(app: &App, project: &str, args: &SetArgs) -> Result<ExitCode> {
         client::projects(channel).update_project(UpdateProjectRequest { request_id, ..request.clone() }).await
     };
     let answer = app.client()?.mutate(&format!("change project {project}"), args.request_id, call).await?;
-    view::project::print(
-        app.output(),
-        answer.project.as_slice(),
-        args.weight.is_some() || args.time_zone.is_some() || args.isolation.is_some(),
-    )?;
+    let verbose = args.weight.is_some() || args.time_zone.is_some() || args.isolation.is_some();
+    view::project::print(app.output(), answer.project.as_slice(), verbose)?;
     OK
 }
 

@@ -45,7 +45,8 @@ pub(super) async fn move_session(
     notify: &dyn Fn(&str),
 ) -> Result<Session> {
     let session = session::get(app, session).await?;
-    let hosts = read::hosts(app, false, false).await?.hosts;
+    let (include_removed, allow_stale) = (false, false);
+    let hosts = read::hosts(app, include_removed, allow_stale).await?.hosts;
     let host = hosts
         .iter()
         .find(|host| host.name == target)
@@ -53,6 +54,7 @@ pub(super) async fn move_session(
     // Do not wait if the host is unknown (the request below then fails at once), or if the session is already there.
     if !interrupt_turn && host.is_some_and(|host| host.name != session.host) {
         let between_turns = async |current: &Session| {
+            // A session is closed once its program has ended and its host has finished saving it.
             let has_no_program = session::summary(current).closed;
             Ok(has_no_program
                 || !matches!(
@@ -73,16 +75,17 @@ pub(super) async fn move_session(
             .await
     };
     app.client()?.mutate(&operation, None, call).await?;
-    let has_arrived = async |current: &Session| {
+    // The wait also ends if the session has no runner any more (it is not `live`), or if its host has gone silent (`lost`).
+    let is_move_over = async |current: &Session| {
         let runner = describe::get(app, &current.runner).await?.runner.unwrap_or_default();
-        let runs =
+        let runs_on_its_host =
             runner.state() == stratavore_proto::v1::RunnerState::Running && runner.host == current.host;
         Ok(!current.live
             || current.state == "lost"
-            || (runs && !matches!(current.state.as_str(), "starting" | "pending")))
+            || (runs_on_its_host && !matches!(current.state.as_str(), "starting" | "pending")))
     };
     let moved =
-        Box::pin(poll_until(app, &session, &format!("its start on {target}"), notify, has_arrived)).await?;
+        Box::pin(poll_until(app, &session, &format!("its start on {target}"), notify, is_move_over)).await?;
     if host.is_none_or(|host| host.name != moved.host) || (!moved.live && moved.state == "failed") {
         let cause =
             format!("it is {} on {}: {}", moved.state, moved.host, view::session::status_line(&moved));
@@ -93,6 +96,7 @@ pub(super) async fn move_session(
     Ok(moved)
 }
 
+/// Reads the session repeatedly until `condition` holds, and returns it. `what` names the awaited event in messages.
 async fn poll_until(
     app: &App,
     session: &Session,

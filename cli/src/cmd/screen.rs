@@ -17,12 +17,14 @@ use crate::view::json::{self, Object, non_empty};
 
 #[derive(Debug, Serialize)]
 struct ScreenJson {
+    /// The text of each row.
     rows: Vec<String>,
     height: u32,
     width: u32,
     cursor_row: u32,
     cursor_col: u32,
     cursor_hidden: bool,
+    /// Whether the terminal shows its alternate screen, which full-screen programs use.
     alternate: bool,
     title: Option<String>,
 }
@@ -48,8 +50,8 @@ pub(crate) async fn run(app: &App, args: RunnerArg) -> Result<ExitCode> {
 
 /// Joins the rows into text, without the blank rows at the bottom.
 fn text(screen: &GetScreenResponse) -> String {
-    let used = screen.rows.iter().rposition(|row| !row.trim_end().is_empty()).map_or(0, |last| last + 1);
-    let rows = screen.rows.iter().take(used);
+    let used_rows = screen.rows.iter().rposition(|row| !row.trim_end().is_empty()).map_or(0, |last| last + 1);
+    let rows = screen.rows.iter().take(used_rows);
     rows.map(|row| filter::one_line(row) + "\n").collect()
 }
 

@@ -1,4 +1,4 @@
-//! Finds the node and agent programs that `up` starts. It searches the directory of this program first, and then PATH.
+//! Finds the node and agent programs that `stratavore up` starts. It searches the directory of this program first, and then PATH.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -27,10 +27,10 @@ impl Programs {
 /// Finds one program.
 ///
 /// # Errors
-/// Fails with exit code 3 when it is in neither place.
+/// Fails with exit code 3 when it is neither next to this program nor on PATH.
 pub(crate) fn find(name: &str) -> Result<PathBuf> {
-    let own = std::env::current_exe().ok();
-    let own_dir = own.as_deref().and_then(Path::parent);
+    let own_exe = std::env::current_exe().ok();
+    let own_dir = own_exe.as_deref().and_then(Path::parent);
     let path = std::env::var_os("PATH").unwrap_or_default();
     search(name, own_dir, &path).ok_or_else(|| {
         let place = own_dir.map_or_else(String::new, |dir| format!("in {} and ", dir.display()));
@@ -40,6 +40,7 @@ pub(crate) fn find(name: &str) -> Result<PathBuf> {
     })
 }
 
+/// The first executable file called `name` in `own_dir` or in the directories of `path`, the value of PATH.
 fn search(name: &str, own_dir: Option<&Path>, path: &OsStr) -> Option<PathBuf> {
     let dirs = own_dir.map(Path::to_path_buf).into_iter().chain(std::env::split_paths(path));
     dirs.map(|dir| dir.join(name)).find(|file| file.is_file() && access(file, Access::EXEC_OK).is_ok())

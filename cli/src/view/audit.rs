@@ -16,9 +16,11 @@ use crate::errors::Result;
 #[derive(Debug, Serialize)]
 struct EntryJson {
     id: String,
+    /// The index of the request in the Raft log.
     index: u64,
     time: Option<String>,
     actor: String,
+    /// The name of the requested command.
     verb: String,
     project: Option<String>,
     outcome: String,
@@ -49,6 +51,7 @@ impl From<&v1::AuditEntry> for EntryJson {
 /// # Errors
 /// Fails when stdout is closed.
 pub(crate) fn print(output: Output, entries: &[v1::AuditEntry]) -> Result<()> {
+    // A narrow terminal gets wrapped lines instead of a table.
     if let Some(columns) =
         stdout_columns().filter(|columns| output == Output::Table && *columns < WIDE_TERMINAL_COLUMNS)
     {
@@ -76,6 +79,7 @@ pub(crate) fn print(output: Output, entries: &[v1::AuditEntry]) -> Result<()> {
     })
 }
 
+/// The request's arguments, with a mark in front if a restore has undone the request.
 fn arguments(entry: &v1::AuditEntry) -> String {
     if entry.abandoned { format!("{ABANDONED} {}", entry.arguments) } else { entry.arguments.clone() }
 }
@@ -85,21 +89,26 @@ fn arguments(entry: &v1::AuditEntry) -> String {
 struct CheckJson {
     source: String,
     intact: bool,
+    /// The number of events that were read.
     events: u64,
     /// The number of events from before the hash chain began, which cannot be verified.
     uncovered: u64,
+    /// The id of the first event that was read; `upto` is that of the last.
     first: Option<String>,
     upto: Option<String>,
     gaps: Vec<GapJson>,
     broken: Option<BreakJson>,
 }
 
+/// A range of lost events.
 #[derive(Debug, Serialize)]
 struct GapJson {
+    /// The id of the first event after the gap.
     before: String,
     reason: String,
 }
 
+/// The event at which the chain fails to verify, and what is wrong with it.
 #[derive(Debug, Serialize)]
 struct BreakJson {
     at: String,
@@ -141,7 +150,7 @@ fn table(checks: &[v1::VerifyAuditResponse]) -> Table {
     let mut table = Table::new(&["IN", "CHAIN", "EVENTS", "FROM", "UP TO", "NOTE"]);
     let text = |id: Option<v1::EventId>| id.map_or_else(String::new, |id| id_text(&id));
     for check in checks {
-        let found = match &check.broken {
+        let verdict = match &check.broken {
             Some(broken) => Cell::styled(BAD, format!("breaks at {}", text(broken.at))),
             None => Cell::styled(GOOD, "intact"),
         };
@@ -151,7 +160,7 @@ fn table(checks: &[v1::VerifyAuditResponse]) -> Table {
         };
         table.row(vec![
             source_name(&check.source).into(),
-            found,
+            verdict,
             check.events.to_string().into(),
             text(check.first).into(),
             text(check.upto).into(),

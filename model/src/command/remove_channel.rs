@@ -10,7 +10,7 @@ use crate::reply::Reply;
 use crate::row::RowKey;
 use crate::tx::Tx;
 
-/// Drops the channel's undelivered messages, and revokes its buttons and links.
+/// Removes a channel. Its undelivered messages are dropped, and the answer buttons and links in its sent messages stop working.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RemoveChannel {
     pub owner: UserName,
@@ -32,6 +32,7 @@ impl CommandHandler for RemoveChannel {
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
+        // `known` looks the channel up, and refuses the command if there is none.
         let id = crate::channel::known(tx.state(), &self.owner, &self.name)?.id.clone();
         tx.remove(RowKey::Channel(id));
         Ok(Success::done(Reply::Done))

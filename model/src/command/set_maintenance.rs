@@ -1,7 +1,8 @@
-//! The replicated command `SetMaintenance`, behind `stratavore cluster maintenance` (rule P13 in docs/protocol.md). A runner's hold is how
-//! long it may keep running while its host has no contact with the leader. Maintenance is an announced absence of the nodes, during which
-//! leases and holds are extended (widened). A fence is the leader's declaration that runners on a silent host are dead, so that they may
-//! start elsewhere; it is said to cover those runners.
+//! The replicated command `SetMaintenance`, behind `stratavore cluster maintenance` (rule P13 in docs/protocol.md).
+//!
+//! *Maintenance* is an announced absence of the nodes, during which leases and holds are extended (widened). A host's *lease* is how long
+//! it counts as present; the leader renews it with *grants*. A runner's *hold* is how long it may keep running while its host has no
+//! contact with the leader. A *fence* is the leader's declaration that runners on a silent host are dead, so that they may start elsewhere.
 
 use std::sync::Arc;
 
@@ -52,13 +53,13 @@ impl CommandHandler for SetMaintenance {
         }
         let now = tx.now();
         let automatic = matches!(tx.actor, Actor::Node(_));
-        let set_by_person = cluster.maintenance.filter(|present| !present.automatic && now < present.until);
+        let set_by_person = cluster.maintenance.filter(|current| !current.automatic && now < current.until);
         if set_by_person.is_some() && !matches!(tx.actor, Actor::User(_)) {
             let message = "maintenance was set by a person, and lasts as long as that person said";
             return Err(Rejected::new(Code::NotAllowed, message, "it ends by itself, or with --end"));
         }
         let maintenance = match self.for_ms {
-            0 => cluster.maintenance.map(|present| present.ended_by(now)),
+            0 => cluster.maintenance.map(|current| current.ended_by(now)),
             hold_ms => {
                 Some(Maintenance { until: now.plus(hold_ms), hold_ms, at: tx.position.index, automatic })
             }
@@ -70,8 +71,8 @@ impl CommandHandler for SetMaintenance {
     }
 }
 
-/// Records the extension in the row of each host that may be granted it from now on. A row keeps the largest extension until the host
-/// confirms that it has dropped it.
+/// Records the extension in the row of each host that may get extended grants from now on. A row keeps the largest extension until the host
+/// confirms that its deadlines are back to normal.
 fn extend_all_leases(tx: &mut Tx<'_>, widen_ms: u64) {
     // An unreachable host is granted nothing, so it is skipped; its row gets the extension when it is reachable again. Clusters before
     // version 6 do not skip it.
@@ -98,20 +99,25 @@ mod tests {
 
     const MINUTE: u64 = 60_000;
 
+    // The last argument of `Lab::placed`: whether the runner is known to run.
+    const RUNNING: bool = true;
+    const STARTING: bool = false;
+
     #[test]
     fn p13_a_fence_honours_the_widest_lease_that_a_host_may_still_hold() {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
         let (a, b) = lab.two_hosts(4);
         lab.lease_bounded(a).unwrap();
-        let (runner, _) = lab.placed(a, Stop, true);
-        let (starting, _) = lab.placed(a, Keep, false);
+        let (runner, _) = lab.placed(a, Stop, RUNNING);
+        let (starting, _) = lab.placed(a, Keep, STARTING);
         lab.maintenance(20 * MINUTE).unwrap();
         assert_eq!(grant_terms(&lab.state, a).unwrap().widen_ms, 20 * MINUTE);
         assert!(lab.fence(a, HOLD_WAITED, &[runner]).is_err());
         assert!(lab.fence(a, LEASE_WAITED, &[starting]).is_err());
         // The maintenance has expired, so new grants are not extended. But a fence still waits longer until the host confirms that.
         lab.pass(21 * MINUTE);
+        // Any command will do to advance the cluster's time.
         lab.cordon("b", true).unwrap();
         let terms = grant_terms(&lab.state, a).unwrap();
         assert_eq!((terms.widen_ms, terms.lower), (0, true));
@@ -128,7 +134,7 @@ mod tests {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
         let (a, _) = lab.two_hosts(4);
-        let (_, _) = lab.placed(a, Stop, true);
+        let (_, _) = lab.placed(a, Stop, RUNNING);
         lab.maintenance(20 * MINUTE).unwrap();
         lab.lease_bounded(a).unwrap();
         assert_eq!(coverable(&lab.state, a)[0].hold_ms, 20 * MINUTE + 120_000);
@@ -145,14 +151,14 @@ mod tests {
         let mut lab = Lab::new();
         let (a, _) = lab.two_hosts(4);
         lab.maintenance(20 * MINUTE).unwrap();
-        let right = lab.now;
+        let true_time = lab.now;
         lab.pass(21 * MINUTE);
         lab.cordon("b", true).unwrap();
         lab.lease_bounded(a).unwrap();
-        lab.user(Command::ResetClock(crate::command::ResetClock { to: right })).unwrap();
+        lab.user(Command::ResetClock(crate::command::ResetClock { to: true_time })).unwrap();
         let terms = grant_terms(&lab.state, a).unwrap();
         assert_eq!((terms.widen_ms, terms.lower), (0, false));
-        lab.now = right;
+        lab.now = true_time;
         let b = lab.state.host_named(&"b".parse().unwrap()).unwrap().id;
         assert_eq!(grant_terms(&lab.state, b).unwrap().widen_ms, 0, "not even where it may still be held");
     }
@@ -176,7 +182,7 @@ mod tests {
         Command::SetMaintenance(SetMaintenance { for_ms })
     }
 
-    fn present(lab: &Lab) -> Maintenance {
+    fn current_maintenance(lab: &Lab) -> Maintenance {
         lab.state.cluster().unwrap().maintenance.unwrap()
     }
 
@@ -185,24 +191,24 @@ mod tests {
         let mut lab = Lab::new();
         lab.two_hosts(4);
         lab.as_node(set(20 * MINUTE)).unwrap();
-        assert!(present(&lab).automatic);
+        assert!(current_maintenance(&lab).automatic);
         lab.system(set(0)).unwrap();
         assert_eq!(lab.state.cluster().unwrap().maintenance_extension_ms(lab.state.now()), 0);
         lab.maintenance(20 * MINUTE).unwrap();
-        let persons = present(&lab);
+        let set_by_person = current_maintenance(&lab);
         assert_eq!(lab.system(set(0)).unwrap_err().code, Code::NotAllowed);
         assert_eq!(lab.as_node(set(MINUTE)).unwrap_err().code, Code::NotAllowed);
-        assert_eq!(present(&lab), persons);
+        assert_eq!(current_maintenance(&lab), set_by_person);
         // A person may end both, and set a longer one over a node's.
         lab.maintenance(0).unwrap();
         lab.as_node(set(MINUTE)).unwrap();
         lab.maintenance(20 * MINUTE).unwrap();
-        assert!(!present(&lab).automatic);
+        assert!(!current_maintenance(&lab).automatic);
         // Expired maintenance blocks nothing.
         lab.pass(21 * MINUTE);
         lab.cordon("b", true).unwrap();
         lab.as_node(set(MINUTE)).unwrap();
-        assert!(present(&lab).automatic);
+        assert!(current_maintenance(&lab).automatic);
     }
 
     #[test]
@@ -210,16 +216,16 @@ mod tests {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
         let alone = lab.host("a", 4);
-        lab.placed(alone, Stop, true);
+        lab.placed(alone, Stop, RUNNING);
         assert!(!any_finite_hold(&lab.state), "the only host's lease is unbounded");
         lab.host("b", 4);
         assert!(any_finite_hold(&lab.state), "its shims may hold deadlines from now on");
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
         let (a, _) = lab.two_hosts(4);
-        lab.placed(a, Keep, true);
+        lab.placed(a, Keep, RUNNING);
         assert!(!any_finite_hold(&lab.state), "what is kept lives on");
-        lab.placed(a, Keep, false);
+        lab.placed(a, Keep, STARTING);
         assert!(any_finite_hold(&lab.state), "until it is known to run it has a lease (P10)");
     }
 

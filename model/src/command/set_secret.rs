@@ -12,15 +12,16 @@ use crate::row::RowKey;
 use crate::secret::{SecretRecord, holder};
 use crate::tx::Tx;
 
-/// Limit on all names and values of one holder: they are sent with each start request.
+/// The most bytes of all names and values of one holder together. It is limited because they are sent with each start of a runner.
 const BYTES_MAX: usize = 32 * 1024;
 
 /// Sets or removes a secret of the caller, or of a project.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SetSecret {
+    /// The project that holds the secret; `None` for the caller's own secret.
     pub project: Option<ProjectName>,
     pub name: String,
-    /// None removes it.
+    /// `None` removes the secret.
     pub value: Option<SecretBytes>,
 }
 
@@ -29,7 +30,8 @@ impl CommandHandler for SetSecret {
     const ALLOWED_SENDERS: Senders = Senders::Users;
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
-    /// The hash leaves out the value, because `cluster export` shows the hash and a short value could be guessed from it.
+    /// This hash identifies a retry of the request. It leaves out the value, because `cluster export` shows the hash and a short value
+    /// could be guessed from it.
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(&(&self.project, self.has_valid_name().then_some(&self.name), self.value.is_some()))
     }
@@ -50,6 +52,7 @@ impl CommandHandler for SetSecret {
             return Err(Rejected::bad_argument("name", message, "for example ANTHROPIC_API_KEY"));
         }
         if let Some(project) = &self.project {
+            // Refuses an unknown project.
             known_project(tx.state(), project)?;
         }
         let (holder, name) = (holder(tx.actor, self.project.as_ref()), self.name.clone());

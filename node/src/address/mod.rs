@@ -16,7 +16,7 @@ use crate::program::exit::{Code, Failure};
 /// The longest host name that RFC 1035 allows.
 const HOST_BYTES_MAX: usize = 253;
 
-/// `HOST`, `HOST:PORT` or `[IPV6]:PORT`.
+/// The value of `--advertise`: `HOST`, `HOST:PORT` or `[IPV6]:PORT`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Advertise {
     pub host: String,
@@ -28,33 +28,33 @@ impl std::str::FromStr for Advertise {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("{text:?} is not HOST or HOST:PORT");
+        let invalid = || format!("{text:?} is not HOST or HOST:PORT");
         let (host, port) = match text.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
             Some((host, "")) => (host, None),
-            Some((host, rest)) => (host, Some(rest.strip_prefix(':').ok_or_else(wrong)?)),
+            Some((host, rest)) => (host, Some(rest.strip_prefix(':').ok_or_else(invalid)?)),
             None if text.parse::<Ipv6Addr>().is_ok() => (text, None),
             None => text.split_once(':').map_or((text, None), |(host, port)| (host, Some(port))),
         };
         let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b':' | b'_');
         if host.is_empty() || host.len() > HOST_BYTES_MAX || !host.bytes().all(plain) {
-            return Err(wrong());
+            return Err(invalid());
         }
-        let port = port.map(|port| port.parse::<u16>().ok().filter(|port| *port > 0).ok_or_else(wrong));
+        let port = port.map(|port| port.parse::<u16>().ok().filter(|port| *port > 0).ok_or_else(invalid));
         Ok(Self { host: host.to_owned(), port: port.transpose()? })
     }
 }
 
-/// Chooses each port from the configuration, else from `recorded`, else the default. `grpc`, the port given
-/// with `--advertise`, ranks just below the configuration.
+/// Chooses each port from the configuration, else from those that `init` has `recorded`, else the default.
+/// `grpc` is the port given with `--advertise`. It ranks between the configured and the recorded gRPC port.
 pub(crate) fn ports(config: &Config, grpc: Option<u16>, recorded: Option<Ports>) -> Ports {
     let set = &config.daemon;
-    let or = |set: Option<u16>, recorded: Option<u16>, default| set.or(recorded).unwrap_or(default);
+    let pick = |set: Option<u16>, recorded: Option<u16>, default| set.or(recorded).unwrap_or(default);
     Ports {
-        grpc: or(set.grpc_port.or(grpc), recorded.map(|r| r.grpc), daemon::GRPC_PORT),
-        quic: or(set.quic_port, recorded.map(|r| r.quic), daemon::QUIC_PORT),
-        raft: or(set.raft_port, recorded.map(|r| r.raft), daemon::RAFT_PORT),
-        join: or(set.join_port, recorded.map(|r| r.join), daemon::JOIN_PORT),
-        metrics: or(metrics::port(set, &config.metrics), recorded.map(|r| r.metrics), daemon::METRICS_PORT),
+        grpc: pick(set.grpc_port.or(grpc), recorded.map(|r| r.grpc), daemon::GRPC_PORT),
+        quic: pick(set.quic_port, recorded.map(|r| r.quic), daemon::QUIC_PORT),
+        raft: pick(set.raft_port, recorded.map(|r| r.raft), daemon::RAFT_PORT),
+        join: pick(set.join_port, recorded.map(|r| r.join), daemon::JOIN_PORT),
+        metrics: pick(metrics::port(set, &config.metrics), recorded.map(|r| r.metrics), daemon::METRICS_PORT),
     }
 }
 
@@ -79,7 +79,7 @@ pub(crate) struct Binds {
     pub(crate) quic: SocketAddr,
     pub(crate) raft: SocketAddr,
     pub(crate) join: SocketAddr,
-    /// `None`: no HTTP port.
+    /// The HTTP port for Prometheus; `None` if metrics are switched off.
     pub(crate) metrics: Option<SocketAddr>,
 }
 
@@ -94,8 +94,8 @@ pub(crate) async fn binds(config: &Config, host: &str, ports: Ports) -> Result<B
         let message = format!("metrics.prometheus.listen: {:?} is no address", prometheus.listen);
         return Err(Failure::saying(Code::Usage, message, ""));
     }
-    let at = listen::own_address(config.daemon.listen.as_deref().unwrap_or(host)).await?;
-    if at.is_loopback() {
+    let ip = listen::own_address(config.daemon.listen.as_deref().unwrap_or(host)).await?;
+    if ip.is_loopback() {
         reachable::warn_of_loopback(config, host);
     }
     let metrics = if prometheus.enabled {
@@ -104,10 +104,10 @@ pub(crate) async fn binds(config: &Config, host: &str, ports: Ports) -> Result<B
         None
     };
     Ok(Binds {
-        grpc: (at, ports.grpc).into(),
-        quic: (at, ports.quic).into(),
-        raft: (at, ports.raft).into(),
-        join: (at, ports.join).into(),
+        grpc: (ip, ports.grpc).into(),
+        quic: (ip, ports.quic).into(),
+        raft: (ip, ports.raft).into(),
+        join: (ip, ports.join).into(),
         metrics,
     })
 }

@@ -12,7 +12,7 @@ use crate::health::clock::OFF_MS;
 /// The wait before checking that a reset has lasted. Entries that the leader stamped with the wrong time before the reset arrive within
 /// this time, and raise the cluster's time again.
 pub const DECIDED_WITHIN: Duration = Duration::from_millis(200);
-/// How often the reset is repeated in that case.
+/// How often the reset is repeated if such entries have undone it.
 pub const RESETS_MAX: u8 = 5;
 
 /// Derives a request id that contains no timestamp. The cluster refuses a UUID v7 whose timestamp looks too old (rule P25), and here the
@@ -28,6 +28,7 @@ fn id_without_timestamp(request_id: Uuid, attempt: u8) -> Uuid {
 pub fn reset(state: &State, node_time: Millis, request_id: Uuid, attempt: u8) -> (Uuid, Command) {
     let command = |to| Command::ResetClock(ResetClock { to });
     if state.is_at(VERSION_6) {
+        // `BY_LEADER` is a placeholder for the leader's time, so every retry has the same content.
         return (id_without_timestamp(request_id, attempt), command(ResetClock::BY_LEADER));
     }
     // In older cluster versions the command contains the time. A retry then has different content, so it needs a different request id.
@@ -35,7 +36,7 @@ pub fn reset(state: &State, node_time: Millis, request_id: Uuid, attempt: u8) ->
     (id_without_timestamp(id_for_time, attempt), command(node_time))
 }
 
-/// Whether the cluster's time is still too far ahead of `node_time`, the time of this node's clock.
+/// Whether the cluster's time is more than `OFF_MS`, the tolerated clock error, ahead of `node_time`, this node's clock.
 #[must_use]
 pub fn is_ahead(state: &State, node_time: Millis) -> bool {
     state.now() > node_time.plus(OFF_MS)

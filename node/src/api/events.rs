@@ -17,7 +17,7 @@ use crate::server::tasks::TaskKind;
 /// The most events in one streamed message.
 const PAGE: usize = 500;
 
-/// The most type patterns in one request. Wildcards make more unnecessary.
+/// The most type patterns in one request. Nobody needs more, since patterns can have wildcards.
 const TYPES_MAX: usize = 64;
 
 type Sender = mpsc::Sender<Result<SubscribeEventsResponse, ApiError>>;
@@ -44,13 +44,15 @@ impl Api {
     }
 }
 
-/// Refuses type patterns that no event can match, since an empty result would hide the typo.
+/// Refuses type patterns that no event can match, since an empty result would hide the typo. `can_fit` tells whether some event can match
+/// a pattern.
 pub(super) fn check_types(patterns: &[String], can_fit: fn(&String) -> bool) -> Result<(), Rejected> {
     if patterns.len() > TYPES_MAX {
         let message = format!("{} types, at most {TYPES_MAX} are possible", patterns.len());
         return Err(Rejected::bad_argument("types", message, "use a prefix such as 'runner.*'"));
     }
     let Some(unknown) = patterns.iter().find(|pattern| !can_fit(pattern)) else { return Ok(()) };
+    // List the types of the family that the pattern begins with, and each other family as one wildcard.
     let suggestion = |kind: &EventKind| match kind.as_str().split_once('.') {
         Some((family, _)) if !unknown.starts_with(family) => format!("{family}.*"),
         _ => kind.to_string(),
@@ -82,11 +84,14 @@ impl Filter {
     }
 }
 
+/// The task that serves one subscriber.
 struct Subscription {
     who: Authorized<Read>,
     raft: Handle,
     filter: Filter,
+    /// Reading continues after this event; with `None`, from the start of the log.
     cursor: Option<EventId>,
+    /// Whether to wait for new events at the end of the log.
     follow: bool,
     out: Sender,
 }
@@ -133,8 +138,8 @@ impl Subscription {
         Ok(true)
     }
 
-    /// Tells the subscriber that events were trimmed before it read them, and moves the cursor to the oldest remaining event (rule P16 in
-    /// docs/protocol.md).
+    /// Tells the subscriber that old events were deleted before it read them. Moves the cursor so that reading continues with the oldest
+    /// remaining event (rule P16 in docs/protocol.md).
     async fn report_gap(&mut self, oldest: EventId) {
         let gap = EventGap { from: self.cursor.map(id::event_id), to: Some(id::event_id(oldest)) };
         self.out.send(Ok(SubscribeEventsResponse { events: Vec::new(), gap: Some(gap) })).await.ok();

@@ -25,11 +25,13 @@ pub struct Web {
 }
 
 impl Web {
+    /// `listen` as a socket address; `None` if it is absent or invalid.
     pub(crate) fn address(&self) -> Option<SocketAddr> {
         self.listen.as_ref()?.parse().ok()
     }
 
     /// `url` as browsers write it in the header `Origin`: lower case, no default port, no slash at the end.
+    /// `None` if `url` is absent, or is anything but an HTTP or HTTPS origin.
     pub(crate) fn origin(&self) -> Option<String> {
         let url = Url::parse(self.url.as_ref()?).ok()?;
         let origin = url.origin().ascii_serialization();

@@ -28,6 +28,7 @@ use crate::history::key_queues::Message;
 /// The time limit for connecting, after which the broker counts as unavailable.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The section of the configuration that error messages point to.
 const SECTION: &str = "messaging.rabbitmq";
 
 /// A confirm normally takes milliseconds. If none arrives for this long, the broker is reported as stuck.
@@ -47,7 +48,9 @@ pub(crate) struct Broker {
     connection: Connection,
     channel: Channel,
     exchange: ShortString,
+    /// The cluster's id, with which every message id begins.
     cluster: String,
+    /// The CloudEvents `source` attribute of every message.
     source: String,
     unconfirmed: Vec<Unconfirmed>,
     /// The ids of messages that the broker has returned as unroutable, until their confirms are processed.
@@ -61,6 +64,7 @@ pub(crate) struct Broker {
 /// A message in flight, until the broker has confirmed it.
 type Unconfirmed = Pin<Box<dyn Future<Output = Result<Confirmed, lapin::Error>> + Send>>;
 
+/// A message with the broker's confirm, which may be an ack or a nack.
 struct Confirmed {
     id: String,
     message: Message,
@@ -95,7 +99,8 @@ impl Broker {
         cluster: String,
         source: String,
     ) -> Result<Self, HistoryError> {
-        let (connection, channel) = open(settings, true).await?;
+        let with_confirms = true;
+        let (connection, channel) = open(settings, with_confirms).await?;
         let exchange = settings.exchange.as_str().into();
         let (unconfirmed, returned, waiting_since) = (Vec::new(), BTreeSet::new(), Instant::now());
         Ok(Self {
@@ -111,7 +116,8 @@ impl Broker {
         })
     }
 
-    /// Sends to this queue alone. The default exchange finds it by the header `BCC`, so messages keep their routing keys.
+    /// Makes all messages go to `queue` alone, through the default exchange. The header `BCC` names the queue,
+    /// so messages keep their routing keys.
     pub(crate) fn for_queue(self, queue: &str) -> Self {
         Self { exchange: "".into(), queue: Some(queue.to_owned()), ..self }
     }
@@ -199,7 +205,7 @@ impl Broker {
     fn poll_settled(&mut self, context: &mut Context<'_>) -> Poll<Result<Vec<Settled>, lapin::Error>> {
         let mut confirms_seen = Vec::new();
         loop {
-            let before = confirms_seen.len();
+            let count_before = confirms_seen.len();
             let mut at = 0;
             while at < self.unconfirmed.len() {
                 match self.unconfirmed[at].as_mut().poll(context) {
@@ -210,7 +216,7 @@ impl Broker {
                     }
                 }
             }
-            if confirms_seen.len() == before {
+            if confirms_seen.len() == count_before {
                 break;
             }
             self.finish_frame();
@@ -234,22 +240,22 @@ impl Broker {
     /// with its id, and whether it was a nack.
     fn record_confirm(&mut self, confirmed: Confirmed) -> (String, Message, bool) {
         let Confirmed { id, message, confirmation } = confirmed;
-        let refused = confirmation.is_nack();
+        let nacked = confirmation.is_nack();
         if let Some(returned) = confirmation.take_message() {
             let id = returned.delivery.properties.message_id();
             self.returned.extend(id.as_ref().map(ToString::to_string));
         }
-        (id, message, refused)
+        (id, message, nacked)
     }
 
     fn settle(&mut self, id: &str, message: Message, nacked: bool) -> Settled {
         let returned = self.returned.remove(id);
-        let fate = match (returned, nacked) {
+        let outcome = match (returned, nacked) {
             (true, _) => PublishOutcome::Unrouted,
             (false, true) => PublishOutcome::Refused,
             (false, false) => PublishOutcome::Routed,
         };
-        Settled { message, outcome: fate }
+        Settled { message, outcome }
     }
 
     /// Whether nothing waits for a confirm.
@@ -264,7 +270,8 @@ impl Broker {
     }
 }
 
-/// Opens a connection and a channel, and declares the exchange.
+/// Opens a connection and a channel, and declares the exchange. It tries each possible port in turn. `confirms`
+/// enables publisher confirms.
 ///
 /// # Errors
 /// See [`explain`].
@@ -280,7 +287,7 @@ pub(crate) async fn open(settings: &Rabbitmq, confirms: bool) -> Result<(Connect
     for port in ports {
         let settings = &Rabbitmq { port, ..settings.clone() };
         let why =
-            match tokio::time::timeout(timeout_per_port, Box::pin(declare(settings, ca.clone(), confirms)))
+            match tokio::time::timeout(timeout_per_port, Box::pin(open_port(settings, ca.clone(), confirms)))
                 .await
             {
                 Ok(Ok(opened)) => return Ok(opened),
@@ -306,7 +313,8 @@ pub(crate) fn no_confirms_error() -> HistoryError {
     )
 }
 
-async fn declare(
+/// Does the work of [`open`] for the one port in `settings`. `ca` holds the certificates to trust.
+async fn open_port(
     settings: &Rabbitmq,
     ca: Option<String>,
     confirms: bool,

@@ -20,7 +20,7 @@ pub(crate) struct Envelope {
     pub(crate) payload: String,
 }
 
-/// The body; the names are those of `stratavore events -o json`, in the same order.
+/// The JSON body. Its field names are those of `stratavore events -o json`, in the same order.
 #[derive(Serialize)]
 struct Body<'a> {
     id: String,
@@ -38,7 +38,7 @@ struct Body<'a> {
 
 impl Envelope {
     pub(crate) fn of(event: &RecordedEvent) -> Self {
-        let host = event.host_name.as_ref().map(ToString::to_string);
+        let host_name = event.host_name.as_ref().map(ToString::to_string);
         let body = Body {
             id: event.id.to_string(),
             index: event.id.index,
@@ -48,7 +48,7 @@ impl Envelope {
             project: event.project.as_ref().map(|project| project.as_str()),
             runner: event.runner.as_ref().map(|runner| runner.as_str()),
             epoch: event.epoch.map(|epoch| epoch.to_string()),
-            host: host.or_else(|| event.host.map(|host| host.to_string())),
+            host: host_name.or_else(|| event.host.map(|host| host.to_string())),
             reason: &event.reason,
             actor: event.actor.to_string(),
         };
@@ -75,7 +75,7 @@ pub(crate) fn source(cluster: ClusterId) -> String {
 }
 
 /// The routing key: the event's type followed by its project, or else its host, as in `runner.started.web`.
-/// An alert has its severity there.
+/// An alert has its severity in place of the project.
 pub(crate) fn routing_key(event: &RecordedEvent) -> String {
     let kind = event.kind.as_str();
     if event.kind == EventKind::SystemAlert {
@@ -98,10 +98,10 @@ fn order_key(event: &RecordedEvent) -> String {
     }
 }
 
-/// Milliseconds since the epoch as RFC 3339, with all three decimals.
+/// Formats a time as RFC 3339, with all three decimals.
 pub(crate) fn rfc3339(at: Millis) -> String {
-    let text = i64::try_from(at.0).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
-    text.map_or_else(String::new, |time| format!("{time:.3}"))
+    let timestamp = i64::try_from(at.0).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+    timestamp.map_or_else(String::new, |time| format!("{time:.3}"))
 }
 
 #[cfg(test)]

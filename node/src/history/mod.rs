@@ -67,6 +67,7 @@ const EMBEDDED_BYTES: u64 = 1 << 30;
 #[derive(Clone)]
 pub(crate) struct History {
     settings: Arc<Settings>,
+    /// The progress and the errors of the projector and the relay. Its `now()` returns a snapshot of them.
     pub(crate) shared: ExportStatus,
 }
 
@@ -74,6 +75,7 @@ pub(crate) struct History {
 struct Settings {
     postgresql: Postgresql,
     rabbitmq: Rabbitmq,
+    /// How long and how many events the cluster's own event log keeps.
     keep: KeepWindow,
     /// Bytes of events that may wait for Postgres or the broker (rule P26).
     bytes_max: u64,
@@ -83,7 +85,7 @@ struct Settings {
 
 impl History {
     /// # Errors
-    /// A name or bucket of a metric is not valid, which a test would show.
+    /// A Prometheus metric has an invalid name or bucket. That is a bug, which any test would show.
     pub(crate) fn new(config: &Config) -> Result<Self, prometheus::Error> {
         let keep = KeepWindow {
             age_ms: config.history.keep_days.saturating_mul(DAY_MS),
@@ -107,18 +109,18 @@ impl History {
         self.settings.rabbitmq.is_configured()
     }
 
-    /// The source that answers history queries.
+    /// The name of the source that answers history queries. `embedded` is the cluster's own event log.
     pub(crate) fn source(&self) -> &'static str {
         if self.is_projected() { "postgres" } else { "embedded" }
     }
 
     /// Where events are exported to, and how far that has progressed.
     pub(crate) fn destination(&self) -> Destination {
-        let now = self.shared.now();
+        let progress = self.shared.now();
         if self.is_projected() {
-            Destination::InPostgres(now.projected)
+            Destination::InPostgres(progress.projected)
         } else if self.settings.rabbitmq.is_configured() {
-            Destination::AtBroker(now.relayed.map(|reached| (reached.tried, reached.cursor)))
+            Destination::AtBroker(progress.relayed.map(|reached| (reached.tried, reached.cursor)))
         } else {
             Destination::Nowhere
         }
@@ -129,7 +131,7 @@ impl History {
         self.settings.bytes_max
     }
 
-    /// How much of the event log the next trim leaves (rules P26, P27).
+    /// How much of the event log is kept when old events are next deleted (rules P26, P27).
     pub(crate) fn retention(&self, raft: &Handle) -> EventRetention {
         let keep = self.settings.keep;
         if self.is_projected() {

@@ -21,11 +21,12 @@ impl Month {
         Self { year: day.year(), month: day.month() }
     }
 
-    /// The months that a batch needs.
+    /// The months in which these events happened.
     pub(crate) fn all_of(events: &[RecordedEvent]) -> BTreeSet<Self> {
         events.iter().map(|event| Self::of(event.at)).collect()
     }
 
+    /// The following month. The last month of the year 9999 is its own successor.
     pub(crate) fn next(self) -> Self {
         match self.month {
             12 if self.year < Date::MAX.year() => Self { year: self.year + 1, month: 1 },
@@ -34,15 +35,15 @@ impl Month {
         }
     }
 
-    /// The prefix of its partition's name.
+    /// The name of this month's partition. [`Self::partition`] adds a suffix if the name is in use.
     pub(crate) fn name(self) -> String {
         format!("events_{:04}_{:02}", self.year, self.month)
     }
 
-    /// The SQL that creates this month's partition. `taken` lists table names in use, for example by a
+    /// The SQL that creates this month's partition. `used_names` lists table names in use, for example by a
     /// detached partition. The table is created and then attached, because that, unlike `PARTITION OF`,
     /// neither waits for readers nor blocks them.
-    pub(crate) fn partition(self, taken: &[String]) -> String {
+    pub(crate) fn partition(self, used_names: &[String]) -> String {
         let Self { year, month } = self;
         let first = date(year, month, 1);
         let end = first
@@ -50,7 +51,7 @@ impl Month {
             .tomorrow()
             .map_or_else(|_| "MAXVALUE".to_owned(), |next| format!("'{next} 00:00:00+00'"));
         let mut name = self.name();
-        while taken.contains(&name) {
+        while used_names.contains(&name) {
             name.push_str("_again");
         }
         format!(

@@ -1,5 +1,6 @@
 //! Matches events against the patterns of `--type`. A pattern is an event type, a prefix such as `runner.*`,
 //! the word `alerts`, or an AMQP topic pattern for routing keys, such as `runner.*.web` or `#.web`.
+//! An event's routing key is its type followed by its project or host, as in `runner.started.web`.
 
 use stratavore_model::{EventKind, RecordedEvent};
 
@@ -14,8 +15,7 @@ pub(crate) fn matches_any(event: &RecordedEvent, patterns: &[String]) -> bool {
     if type_matches(event.kind.as_str(), patterns) {
         return true;
     }
-    let is_topic = |pattern: &&String| is_short(pattern);
-    let mut topics = patterns.iter().filter(is_topic).peekable();
+    let mut topics = patterns.iter().filter(|pattern| is_short(pattern)).peekable();
     if topics.peek().is_none() {
         return false;
     }
@@ -24,9 +24,10 @@ pub(crate) fn matches_any(event: &RecordedEvent, patterns: &[String]) -> bool {
     topics.any(|pattern| topic_matches(&pattern.split('.').collect::<Vec<_>>(), &words))
 }
 
-/// Whether any event could match: otherwise the pattern is a typo.
+/// Whether any event could match the pattern. If none could, the pattern is a typo.
 pub(crate) fn can_match(pattern: &String) -> bool {
     let words: Vec<&str> = pattern.split('.').collect();
+    // A routing key may end in any project or host name, so each word of the pattern is tried as that name.
     let fits_key = |kind: &str| {
         let kind: Vec<&str> = kind.split('.').collect();
         topic_matches(&words, &kind)
@@ -38,6 +39,7 @@ pub(crate) fn can_match(pattern: &String) -> bool {
             .any(|kind| type_matches(kind.as_str(), std::slice::from_ref(pattern)) || fits_key(kind.as_str()))
 }
 
+/// Whether the pattern has at most [`WORDS_MAX`] words.
 fn is_short(pattern: &str) -> bool {
     pattern.split('.').nth(WORDS_MAX).is_none()
 }
@@ -48,7 +50,7 @@ fn topic_matches(pattern: &[&str], words: &[&str]) -> bool {
         (None, None) => true,
         (Some((&"#", rest)), _) => {
             topic_matches(rest, words)
-                || words.split_first().is_some_and(|(_, less)| topic_matches(pattern, less))
+                || words.split_first().is_some_and(|(_, later)| topic_matches(pattern, later))
         }
         (Some((head, pattern)), Some((word, words))) => {
             (*head == "*" || head == word) && topic_matches(pattern, words)

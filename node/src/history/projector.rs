@@ -42,7 +42,8 @@ pub(crate) struct Projector {
     raft: Handle,
     settings: Postgresql,
     history: History,
-    shared: ExportStatus,
+    /// Where the projector reports its progress and errors to the rest of the node.
+    status: ExportStatus,
 }
 
 /// The state of one connection to Postgres. After an error the projector starts a new attempt.
@@ -52,14 +53,18 @@ pub(crate) struct Attempt {
     cursors: Vec<CursorRow>,
     /// The age of this incarnation, measured just before `cursors` was read.
     age_ms: u64,
+    /// The months whose partition of the `events` table is known to exist.
     months: BTreeSet<Month>,
+    /// The cluster's id.
     cluster: String,
     incarnation: u64,
+    /// The position of the cursor: the last event written.
     at: EventId,
-    /// The link of the event `at`, the last one written.
+    /// The link of the event `at`.
     link: Option<Link>,
     /// The newest row of `events` at the start of the attempt. Events up to it may already have rows.
     newest: Option<EventId>,
+    /// Reads the cluster's event log, and turns events into rows.
     reader: Reader,
     /// The budget and quota rows that were last written.
     quotas: Option<QuotaRows>,
@@ -71,7 +76,7 @@ impl Projector {
             raft,
             settings: history.settings.postgresql.clone(),
             history: history.clone(),
-            shared: history.shared.clone(),
+            status: history.shared.clone(),
         }
     }
 
@@ -80,7 +85,7 @@ impl Projector {
         let mut backoff = Backoff::default();
         loop {
             let Err(fault) = Box::pin(self.follow(&mut backoff)).await;
-            self.shared.set_projector_error(fault.explain(&self.settings));
+            self.status.set_projector_error(fault.explain(&self.settings));
             backoff.wait().await;
         }
     }
@@ -91,7 +96,7 @@ impl Projector {
         self.begin(&mut attempt).await?;
         // If the event was trimmed, its time is unknown. Time 0 then prevents all trimming by age.
         let time = fork::event_at(&self.raft, attempt.at)?.map_or(Millis(0), |event| event.at);
-        self.shared.committed(attempt.at, time);
+        self.status.committed(attempt.at, time);
         let mut applied = self.raft.applied();
         let mut last_upkeep = Instant::now();
         let mut next = None;
@@ -111,7 +116,7 @@ impl Projector {
             // Reset the back-off only here, since a server that accepts connections may still refuse every
             // write.
             backoff.reset();
-            self.shared.clear_projector_error();
+            self.status.clear_projector_error();
             if is_idle
                 && let Ok(changed) =
                     tokio::time::timeout_at(last_upkeep + UPKEEP_INTERVAL, applied.changed()).await
@@ -125,11 +130,11 @@ impl Projector {
     /// Connects, creates the tables, and reads the cursor.
     pub(crate) async fn connect(&self) -> Result<Attempt, Fault> {
         let mut database = Database::connect(&self.settings).await?;
-        let (cluster, incarnation, seal, is_revised) = self.raft.read(|state| {
+        let (cluster, incarnation, row_hmac, is_version_6) = self.raft.read(|state| {
             let id = state.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default();
             (id, state.incarnation(), RowHmac::of(state), state.is_at(VERSION_6))
         });
-        let wanted = if is_revised { schema::NEWEST } else { schema::OF_FIRST_RELEASE };
+        let wanted = if is_version_6 { schema::NEWEST } else { schema::OF_FIRST_RELEASE };
         Box::pin(schema::migrate(&mut database, &self.settings, wanted)).await?;
         let start = EventId { incarnation, index: 0, ordinal: 0 };
         let first = self.raft.events_after(Some(start), 1).ok().and_then(|mut events| events.pop());
@@ -137,7 +142,7 @@ impl Projector {
         let cursors = store::cursors(&mut database).await?;
         let (at, link) = cursor::active(&cursors).map_or((start, None), |row| (row.at, row.link));
         let newest = store::newest(&mut database).await?;
-        let reader = Reader { raft: self.raft.clone(), messages_after: None, row_hmac: seal };
+        let reader = Reader { raft: self.raft.clone(), messages_after: None, row_hmac };
         Ok(Attempt {
             database,
             cursors,
@@ -156,6 +161,7 @@ impl Projector {
     /// Decides where to resume, and first seeds or takes over the database if that is needed.
     async fn begin(&self, attempt: &mut Attempt) -> Result<(), Fault> {
         let facts = self.facts(attempt)?;
+        // If an opening transaction is needed: how it moves the cursor, and whether events were lost before it.
         let opening = match cursor::begin(&attempt.cursors, &attempt.cluster, &facts) {
             Begin::Stop(problem) => return Err(problem.into()),
             Begin::TakeOver => {
@@ -166,11 +172,11 @@ impl Projector {
             Begin::First => Some((CursorMove::First, facts.trimmed_upto.is_some())),
             Begin::Rebuild { gap } => Some((CursorMove::Forward { from: attempt.at, rebuilt: true }, gap)),
         };
-        let switched_on = self.catch_up_messages(attempt).await?;
+        let publish_after = self.catch_up_messages(attempt).await?;
         if let Some((cursor, gap)) = opening {
-            self.open(attempt, cursor, gap).await?;
+            self.write_opening(attempt, cursor, gap).await?;
         }
-        if let Some(after) = switched_on
+        if let Some(after) = publish_after
             && let Some(event) = fork::event_at(&self.raft, after)?
         {
             with_timeout(outbox_table::begin_after(&mut attempt.database, &event)).await?;
@@ -194,6 +200,7 @@ impl Projector {
             return Ok(());
         }
         let fork = Fork::find(&mut attempt.database, &self.raft, &attempt.cursors).await?;
+        // `displaces` means that a takeover would move rows of the other history out of the `events` table.
         if !take_over && (fork.displaces || row.incarnation != attempt.incarnation) {
             return Err(HistoryError::stalled(
                 "the database is held by another copy of this cluster",
@@ -210,12 +217,13 @@ impl Projector {
         if fork.displaces {
             Box::pin(schema::migrate(&mut attempt.database, &self.settings, schema::NEWEST)).await?;
         }
+        // Continue from the last event that both histories share.
         (attempt.at, attempt.link) = fork.shared;
         self.catch_up_messages(attempt).await?;
         // Outbox rows after the fork belong to the other history.
         attempt.reader.messages_after = attempt.reader.messages_after.min(Some(attempt.at));
         let gap = facts.is_trimmed_after(attempt.at);
-        self.open(attempt, CursorMove::TakeOver(fork), gap).await
+        self.write_opening(attempt, CursorMove::TakeOver(fork), gap).await
     }
 
     /// Creates the outbox rows that a leader without a broker has left out (rule P28). If the outbox is
@@ -239,7 +247,12 @@ impl Projector {
 
     /// Writes the first transaction of an empty database, a takeover or a rebuild: the seed, the first events
     /// and, with `has_gap`, a row that records lost events.
-    async fn open(&self, attempt: &mut Attempt, cursor: CursorMove, has_gap: bool) -> Result<(), Fault> {
+    async fn write_opening(
+        &self,
+        attempt: &mut Attempt,
+        cursor: CursorMove,
+        has_gap: bool,
+    ) -> Result<(), Fault> {
         let is_first = cursor == CursorMove::First;
         let events = attempt.reader.page((!has_gap && !is_first).then_some(attempt.at))?;
         let gap = events.first().filter(|_| has_gap).map(|first| {
@@ -252,7 +265,8 @@ impl Projector {
             let hmac = attempt.reader.row_hmac.gap(&gap);
             (gap, hmac)
         });
-        let (batch, seed) = attempt.reader.rows(events, true);
+        let with_seed = true;
+        let (batch, seed) = attempt.reader.rows(events, with_seed);
         let write = Write { seed, gap, ..attempt.transaction(cursor, batch) };
         Box::pin(self.write(attempt, &write)).await?;
         let what = if has_gap { "with a gap" } else { "without a gap" };
@@ -268,12 +282,13 @@ impl Projector {
         }
         let write = attempt.transaction(CursorMove::Forward { from: attempt.at, rebuilt: false }, batch);
         let reader = attempt.reader.clone();
-        let writing = async { self.write(attempt, &write).await.map(|()| self.shared.committed(upto, at)) };
+        let writing = async { self.write(attempt, &write).await.map(|()| self.status.committed(upto, at)) };
         let (written, next) = tokio::join!(writing, reader.next(upto));
         written?;
         Ok(next?)
     }
 
+    /// Runs one transaction, and advances the attempt's position.
     async fn write(&self, attempt: &mut Attempt, write: &Write) -> Result<(), Fault> {
         for month in Month::all_of(&write.batch.events) {
             self.make_month(attempt, month).await?;
@@ -286,10 +301,11 @@ impl Projector {
             .into());
         }
         (attempt.at, attempt.link) = (write.upto, write.link);
-        self.shared.counted().projected(write.batch.events.len());
+        self.status.counted().projected(write.batch.events.len());
         Ok(())
     }
 
+    /// Creates the month's partition of the `events` table, unless this attempt has already done so.
     async fn make_month(&self, attempt: &mut Attempt, month: Month) -> Result<(), Fault> {
         if attempt.months.contains(&month) {
             return Ok(());
@@ -308,12 +324,12 @@ impl Projector {
     /// cursor. It writes budgets and quotas. And it creates next month's partition early, which leaves weeks
     /// to fix any problem.
     async fn upkeep(&self, attempt: &mut Attempt) -> Result<(), Fault> {
-        let at = store::id(attempt.at);
+        let (at_incarnation, at_index, at_ordinal) = store::id(attempt.at);
         let touch = statement(sql::TOUCH_CURSOR)
             .bind(store::to_bigint(attempt.incarnation))
-            .bind(at.0)
-            .bind(at.1)
-            .bind(at.2)
+            .bind(at_incarnation)
+            .bind(at_index)
+            .bind(at_ordinal)
             .bind(attempt.link);
         if attempt.database.rows(touch).await?.is_empty() {
             return Err(HistoryError::new("the cursor was changed", "the cursor is read again").into());
@@ -324,8 +340,8 @@ impl Projector {
             attempt.quotas = Some(quotas);
         }
         match self.make_month(attempt, Month::of(id::now()).next()).await {
-            Ok(()) => self.shared.next_month(None),
-            Err(Fault::HistoryError(problem)) => self.shared.next_month(Some(problem)),
+            Ok(()) => self.status.next_month(None),
+            Err(Fault::HistoryError(problem)) => self.status.next_month(Some(problem)),
             Err(Fault::Driver(sqlx::Error::Database(error))) => {
                 tracing::debug!(%error, "next month's partition cannot be created yet")
             }
@@ -334,11 +350,14 @@ impl Projector {
         Ok(())
     }
 
+    /// What this node's event log says about the cursor's position. [`cursor::begin`] decides from it where to
+    /// resume.
     fn facts(&self, attempt: &Attempt) -> Result<LogFacts, EventError> {
         let oldest = self.raft.oldest_event()?.unwrap_or_default();
-        let cut_upto = self.raft.events_trimmed_upto()?;
+        let trimmed_upto = self.raft.events_trimmed_upto()?;
         let applied_cursor = *self.raft.applied().borrow() >= attempt.at.index;
-        let link = if cut_upto == Some(attempt.at) {
+        // The outer `Option` says whether the log knows the cursor's event; the inner one is that event's link.
+        let link = if trimmed_upto == Some(attempt.at) {
             // The cursor's event was the last one trimmed, so take its link from the state. The state may be
             // ahead of the log on disk and no longer know it; then trust the cursor.
             Some(self.raft.read(|state| state.link_before(oldest)).or(attempt.link))
@@ -348,7 +367,7 @@ impl Projector {
         Ok(LogFacts {
             incarnation: attempt.incarnation,
             oldest,
-            trimmed_upto: cut_upto,
+            trimmed_upto,
             age_ms: attempt.age_ms,
             has_cursor: link.is_some(),
             other_link: link.is_some_and(|link| link != attempt.link),
@@ -359,6 +378,7 @@ impl Projector {
 }
 
 impl Attempt {
+    /// Describes the transaction that writes `batch` and moves the cursor to its last event.
     fn transaction(&self, cursor: CursorMove, batch: Batch) -> Write {
         let (upto, link) = batch.events.last().map_or((self.at, self.link), |event| (event.id, event.link));
         Write {

@@ -17,7 +17,7 @@ use crate::program::exit::{Code, Failure};
 /// Connections the kernel may hold for us while a burst of agents or scripts connects.
 const BACKLOG: u32 = 1024;
 
-/// The default of about 208 KiB drops datagrams when thousands of agents reconnect at once.
+/// The size of a UDP socket's buffers. The default of about 208 KiB drops datagrams when thousands of agents reconnect at once.
 const UDP_BUFFER_BYTES: usize = 8 * 1024 * 1024;
 
 /// How long a starting node waits for its address to exist. DNS, DHCP or a VPN may come up after this
@@ -43,7 +43,7 @@ pub(crate) const METRICS: Port = Port { name: "metrics", flag: "--metrics-port",
 /// Binds a TCP port.
 ///
 /// # Errors
-/// A taken port is [`Code::Conflict`] and names the port, the flag and the key.
+/// [`Code::Conflict`] if the port is in use. The message names the port, its flag and its configuration key.
 pub(crate) fn tcp(port: Port, at: SocketAddr) -> Result<TcpListener, Failure> {
     let bind = || {
         let socket = if at.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
@@ -138,7 +138,7 @@ async fn find_local_address(host: &str) -> Result<IpAddr, Failure> {
     let mut found: Vec<_> =
         resolved.map_err(|error| missing(format!("cannot resolve the address {host:?}: {error}")))?.collect();
     found.sort_by_key(|address| address.ip().is_loopback());
-    // Any port is enough to learn whether the address exists; other errors show up with the real ports.
+    // Binding port 0 shows whether this machine has the address. Other errors show up later, with the real ports.
     let is_absent = |address: &&SocketAddr| {
         UdpSocket::bind(address).is_err_and(|error| error.kind() == std::io::ErrorKind::AddrNotAvailable)
     };

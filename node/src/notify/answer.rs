@@ -17,14 +17,17 @@ use super::ticket::Ticket;
 use crate::convert::id;
 use crate::propose;
 
-/// How long an answer is proposed again. This is long enough for several leader elections.
+/// How long the proposal of an answer is retried. This is long enough for several leader elections.
 const TIMEOUT: Duration = Duration::from_secs(20);
+/// The reason for refusing an expired ticket.
 pub(super) const EXPIRED: &str = "this message is too old; `stratavore inbox` has what is still open";
 
 /// The result of an attempt to answer. It does not contain the question's text, so it may be sent to any channel.
 #[derive(Debug)]
 pub(super) enum Outcome {
+    /// Holds the chosen label, or a phrase that stands for free text.
     Answered(String),
+    /// Holds the reason.
     Refused(String),
 }
 
@@ -53,16 +56,19 @@ pub(super) struct VerifiedTicket {
 impl VerifiedTicket {
     /// Verifies a ticket. Returns `None` if it is forged, its channel was removed or replaced, or its owner's keys are revoked.
     pub(super) fn verify(state: &State, text: &str) -> Option<Self> {
+        // Each channel has its own key for signing tickets.
         let ticket = Ticket::verify(text, |id| Some(state.channel(id)?.secret_key.reveal()))?;
         let channel = state.channel(&ticket.channel)?.clone();
         state.user(&channel.owner)?.is_present(state).then_some(Self { channel, ticket })
     }
 
+    /// Whether the ticket stands for one fixed choice, as a button's does.
     pub(super) const fn is_button(&self) -> bool {
         self.ticket.choice.is_some()
     }
 
     pub(super) fn has_expired(&self, raft: &Handle) -> bool {
+        // `id::now()` is this node's wall clock.
         raft.leader_time_or(id::now()) >= self.ticket.expires
     }
 

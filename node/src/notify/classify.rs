@@ -1,5 +1,8 @@
 //! Classifies events for notifications, and selects those that a channel should report. A channel is one person's destination for
 //! notifications, with preferences that name event types or the groups in [`Group`]. Nothing here does I/O.
+//!
+//! A *question* is something that a session asks a person, such as a permission. It waits in the inbox, unless a *policy* (an automatic
+//! rule) answers it. An *epoch* is one start of a runner.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -14,16 +17,20 @@ use stratavore_model::{
 use super::outbox::QueuedEvent;
 use crate::history::pattern;
 
-/// A host sends some related facts in separate reports that arrive within this time: that a session waits and what it asks, or that a
-/// session has failed and that its runner has ended.
+/// The longest time between two related reports from a host. There are two such pairs: "the session waits" with the question that it
+/// asks, and "the session has failed" with the end of its runner.
 const REPORT_DELAY_MS: u64 = 3000;
 
 /// The event groups that people are notified of by default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Group {
+    /// A session waits for a person.
     Questions,
+    /// A session's runner has ended without a failure, and is not restarted.
     Ends,
+    /// A session or its runner has failed, or the runner is lost.
     Failures,
+    /// A session's runner is restarted, possibly on another host.
     Moves,
 }
 
@@ -53,6 +60,7 @@ pub(super) fn failure(state: &State, event: &RecordedEvent) -> Option<String> {
         "oom" => Some("it ran out of memory".into()),
         "exited" => {
             let runner = state.runner(event.runner?)?;
+            // The event may be about the runner's last start or about an earlier one.
             let earlier = runner.earlier.iter().find(|start| Some(start.epoch) == event.epoch);
             let last = runner.exit.as_ref().filter(|_| runner.epoch == event.epoch);
             let code = last.or_else(|| earlier.map(|start| &start.exit))?.code?;
@@ -89,6 +97,7 @@ pub(super) const fn priority(kind: EventKind) -> Priority {
     }
 }
 
+/// The question's id, if the event is a `question.opened`. It is the first word of the event's reason.
 pub(super) fn question_id(event: &RecordedEvent) -> Option<&str> {
     event.reason.split(' ').next().filter(|_| event.kind == EventKind::QuestionOpened)
 }
@@ -99,12 +108,13 @@ pub(super) struct ClassifiedEvent {
     pub(super) event: RecordedEvent,
     group: Option<Group>,
     priority: Priority,
+    /// Who launched the event's runner, if it has one.
     started_by: Option<Actor>,
 }
 
-/// Classifies a page of events. The result may cover only the start of the page, and the caller reads the rest again later: it stops at a
-/// recent event whose related report may still arrive, and before the last event if the page `is_full`, since an event's group can depend
-/// on the next event.
+/// Classifies a page of events. The result may cover only the start of the page, and the caller reads the rest again later. It stops
+/// before a recent event whose related report may still arrive. If the page `is_full`, it also stops before the last event, since an
+/// event's group can depend on the next event.
 pub(super) fn classify_page(
     state: &State,
     events: Vec<RecordedEvent>,
@@ -113,7 +123,7 @@ pub(super) fn classify_page(
 ) -> Vec<ClassifiedEvent> {
     // After a long outage the runner may have been dropped from the state, while its session still names it.
     let sessions = OnceCell::new();
-    let by_session = |runner: RunnerId| {
+    let origin_from_session = |runner: RunnerId| {
         let index =
             || -> BTreeMap<_, _> { state.sessions().filter_map(|row| Some((row.runner?, row))).collect() };
         sessions.get_or_init(index).get(&runner).map(|row| (row.created_by.clone(), true))
@@ -124,9 +134,10 @@ pub(super) fn classify_page(
         if is_full && next.is_none() {
             break;
         }
+        // Who launched the event's runner, and whether that runner belongs to a session.
         let origin = event.runner.and_then(|id| {
             let runner = state.runner(id).map(|row| (row.created_by.clone(), row.spec.session.is_some()));
-            runner.or_else(|| by_session(id))
+            runner.or_else(|| origin_from_session(id))
         });
         let group =
             origin.as_ref().filter(|(_, is_session)| *is_session).and_then(|_| group(state, &event, next));
@@ -148,6 +159,7 @@ pub(super) fn classify_page(
     classified
 }
 
+/// The group of an event about a session, if it is in one. `next` is the following event in the log.
 fn group(state: &State, event: &RecordedEvent, next: Option<&RecordedEvent>) -> Option<Group> {
     match effective_kind(state, event) {
         EventKind::QuestionOpened => {
@@ -182,12 +194,12 @@ fn is_reported_by_runner_end(state: &State, event: &RecordedEvent) -> bool {
 /// Whether the session waits at a dialog that is not in the inbox and shows only in its terminal, such as a login prompt.
 fn waits_without_question(state: &State, event: &RecordedEvent) -> bool {
     let Some(runner) = event.runner.and_then(|id| state.runner(id)) else { return false };
-    let explains = |question: &QuestionRecord| {
+    let explains_wait = |question: &QuestionRecord| {
         question.runner == runner.id
             && question.closed.as_ref().is_none_or(|closed| closed.at.plus(REPORT_DELAY_MS) >= event.at)
     };
     session::of_runner(state, runner).is_some_and(|row| row.shown_state(state) == "waiting")
-        && !state.questions().any(explains)
+        && !state.questions().any(explains_wait)
 }
 
 /// A channel's owner, with their roles at the time of reading the state.
@@ -239,20 +251,21 @@ impl Person {
         let patterns: Vec<_> =
             preferences.events.iter().filter(|word| !Group::is_name(word)).cloned().collect();
         let is_wanted = |ClassifiedEvent { event, group, priority, started_by }: &&ClassifiedEvent| {
-            let is_own =
+            // With `everybody`, the channel also reports on runners that other people have launched.
+            let concerns_owner =
                 preferences.everybody || event.runner.is_none() || started_by.as_ref() == Some(&self.actor);
-            is_own
+            concerns_owner
                 && (group.is_some_and(|group| preferences.events.iter().any(|word| word == group.name()))
                     || (!patterns.is_empty() && pattern::matches_any(event, &patterns)))
                 && *priority >= preferences.min_priority
                 && self.reports_project(preferences, event.project.as_ref())
         };
-        let waiting = |ClassifiedEvent { event, priority, .. }: &ClassifiedEvent| QueuedEvent {
+        let to_queued = |ClassifiedEvent { event, priority, .. }: &ClassifiedEvent| QueuedEvent {
             event: event.id,
             priority: *priority,
             question: question_id(event).map(str::to_owned),
         };
-        classified.iter().filter(is_wanted).map(waiting).collect()
+        classified.iter().filter(is_wanted).map(to_queued).collect()
     }
 }
 

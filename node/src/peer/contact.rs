@@ -17,6 +17,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The task that watches the contact with the leader.
 pub(crate) struct LeaderContactWatch {
     pub(crate) raft: Handle,
+    /// The connections (*links*) of the agents that are connected to this node.
     pub(crate) hub: Hub,
 }
 
@@ -29,8 +30,8 @@ impl LeaderContactWatch {
                 () = stop.cancelled() => return Ok(()),
                 () = tokio::time::sleep(CHECK_INTERVAL) => {}
             }
-            let lost = self.hub.len() > 0 && self.raft.out_of_contact();
-            if lost && !advised {
+            let should_advise = self.hub.len() > 0 && self.raft.out_of_contact();
+            if should_advise && !advised {
                 tracing::warn!("no contact to a leader: agents are advised to go to another node");
                 let reason = "this node has lost the rest of the cluster".to_owned();
                 let code = "no_leader".to_owned();
@@ -39,7 +40,7 @@ impl LeaderContactWatch {
                     link.send(node_message::Message::GoAway(advice.clone()));
                 }
             }
-            advised = lost;
+            advised = should_advise;
         }
     }
 }

@@ -19,7 +19,7 @@ use crate::api::error::ApiError;
 /// The time limit of one long poll, after which the host polls again.
 const POLL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Returns when a question may have changed; false when the node stops.
+/// Waits until a question may have changed, and returns true. Returns false when the node stops.
 pub(crate) async fn changed(changes: &mut Receiver<std::sync::Arc<AppliedBatch>>) -> bool {
     const KINDS: [EventKind; 3] =
         [EventKind::QuestionOpened, EventKind::QuestionAnswered, EventKind::QuestionClosed];
@@ -35,13 +35,14 @@ pub(crate) async fn changed(changes: &mut Receiver<std::sync::Arc<AppliedBatch>>
 }
 
 impl Sessions {
-    /// Commits a new question and returns its id.
+    /// Commits a new question and returns its id. `session_run` names the calling host, the session, and the
+    /// session's current start (its epoch).
     pub(super) async fn open_question(
         &self,
         session_run: SessionRun,
-        asked: HostQuestion,
+        question: HostQuestion,
     ) -> Result<String, ApiError> {
-        let HostQuestion { key, kind, tool, text, mut subject, choices, hidden } = asked;
+        let HostQuestion { key, kind, tool, text, mut subject, choices, hidden } = question;
         let (SessionRun { host, session, epoch }, id) =
             (session_run, question_id(session_run.session, session_run.epoch, &key));
         let asked = QuestionContent { kind, tool, text, truncated: false, choices, hidden }.bounded();
@@ -67,7 +68,7 @@ impl Sessions {
     /// after the time limit.
     pub(super) async fn await_answers(&self, host: HostId, ids: &[String]) -> Vec<QuestionNews> {
         let mut changes = self.raft.changes();
-        let first = async {
+        let first_updates = async {
             loop {
                 let updates: Vec<_> = self
                     .raft
@@ -77,21 +78,27 @@ impl Sessions {
                 }
             }
         };
-        tokio::time::timeout(POLL_TIMEOUT, first).await.unwrap_or_default()
+        tokio::time::timeout(POLL_TIMEOUT, first_updates).await.unwrap_or_default()
     }
 }
 
+/// What to tell the host about question `id`; `None` while it is open. A question that the cluster does not
+/// know for this host is reported with an empty state.
 fn update_if_closed(state: &State, host: HostId, id: &str) -> Option<QuestionNews> {
     let unknown = QuestionNews { id: id.into(), ..QuestionNews::default() };
     let Some(row) = state.question(id).filter(|row| row.host == host) else { return Some(unknown) };
     let answer = row.answer.as_ref();
-    let is_chosen = |label: &String| answer.is_some_and(|it| !it.choice.is_empty() && it.choice == *label);
+    let is_chosen =
+        |label: &String| answer.is_some_and(|given| !given.choice.is_empty() && given.choice == *label);
     (!row.is_open()).then(|| QuestionNews {
         state: row.state().into(),
         choice: (0..).zip(&row.asked.choices).find(|(_, label)| is_chosen(label)).map(|(at, _)| at),
-        // Withhold the text of an answer that a policy gave. It could become the model's next message, and
-        // the model would then retry for ever.
-        text: answer.filter(|it| it.through != POLICY).map(|it| it.text.clone()).unwrap_or_default(),
+        // Withhold the text of an answer that a policy (an automatic rule) gave. The text could become the
+        // language model's next message, and the model would then retry for ever.
+        text: answer
+            .filter(|given| given.through != POLICY)
+            .map(|given| given.text.clone())
+            .unwrap_or_default(),
         ..unknown
     })
 }

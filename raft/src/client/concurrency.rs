@@ -20,7 +20,7 @@ impl Concurrency {
         self.peak = self.current.max(self.peak - self.peak.div_ceil(8));
     }
 
-    /// The recent peak number of callers divided by `batches`, rounded up.
+    /// How many callers each batch gets if the recent peak is spread over this many batches; rounded up.
     pub(crate) fn callers_per_batch(&self, batches: usize) -> usize {
         self.peak.div_ceil(batches)
     }

@@ -21,8 +21,8 @@ use crate::error::{ProposeError, ReadError};
 use crate::fatal::Fatal;
 use crate::types::{Command, LogId, TypeConfig};
 
-/// How long to retry while the leader has no lease. openraft refuses all requests until a quorum has answered the new leader, which takes
-/// only one round trip.
+/// How long to retry while the leader has no *lease*, which is a recent answer from a quorum. openraft refuses all requests until then.
+/// A new leader gets its lease after only one round trip.
 const LEASE_TIMEOUT: Duration = Duration::from_secs(2);
 const LEASE_RETRY: Duration = Duration::from_millis(10);
 
@@ -35,12 +35,14 @@ pub type LeaderClock = Arc<dyn Fn() -> Millis + Send + Sync>;
 pub(crate) struct Core {
     pub(crate) raft: Raft,
     pub(crate) leadership: watch::Receiver<Leadership>,
+    /// Holds the first failure that has stopped this node, if any.
     pub(crate) fatal: Fatal,
     /// False while this node must not become leader, for example because its state is damaged.
     may_lead: Arc<AtomicBool>,
     /// True once this node has been told to shut down.
     leaving: Arc<AtomicBool>,
-    stamp: Arc<RwLock<Option<LeaderClock>>>,
+    /// The clock for the timestamps of entries; `None` until [`Self::set_stamp`] is called.
+    clock: Arc<RwLock<Option<LeaderClock>>>,
 }
 
 /// A committed entry. The reply is absent for Raft's own blank and membership entries.
@@ -52,7 +54,7 @@ pub(crate) struct Written {
 impl Core {
     pub(crate) fn new(raft: Raft, leadership: watch::Receiver<Leadership>, fatal: Fatal) -> Self {
         let (may_lead, leaving) = (Arc::new(AtomicBool::new(true)), Arc::default());
-        Self { raft, leadership, fatal, may_lead, leaving, stamp: Arc::default() }
+        Self { raft, leadership, fatal, may_lead, leaving, clock: Arc::default() }
     }
 
     /// The current leader and term, as far as this node knows.
@@ -81,15 +83,17 @@ impl Core {
         self.leaving.store(true, Ordering::SeqCst);
     }
 
-    pub(crate) fn set_stamp(&self, stamp: LeaderClock) {
-        *self.stamp.write().unwrap_or_else(PoisonError::into_inner) = Some(stamp);
+    /// Sets the clock from which entries get their timestamps.
+    pub(crate) fn set_stamp(&self, clock: LeaderClock) {
+        *self.clock.write().unwrap_or_else(PoisonError::into_inner) = Some(clock);
     }
 
     /// The time by the leader's clock; `None` if no clock has been set.
     pub(crate) fn clock_time(&self) -> Option<Millis> {
-        self.stamp.read().unwrap_or_else(PoisonError::into_inner).as_ref().map(|stamp| stamp())
+        self.clock.read().unwrap_or_else(PoisonError::into_inner).as_ref().map(|clock| clock())
     }
 
+    /// Why openraft has stopped: the failure that this node has recorded, or else openraft's own error.
     pub(crate) fn stop_reason(&self, fatal: &CoreFatal<TypeConfig>) -> String {
         self.fatal.get().unwrap_or_else(|| fatal.to_string())
     }
@@ -116,7 +120,8 @@ impl Core {
         }
     }
 
-    /// Confirms with a quorum that this node leads, and waits until everything committed before is applied here.
+    /// Confirms with a quorum that this node leads, and waits until everything committed before is applied here. Returns the log
+    /// index that was waited for.
     pub(crate) async fn confirm(&self) -> Result<u64, ReadError> {
         self.retry_until_lease(|| async {
             self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await.map(|id| id.index())
@@ -205,6 +210,7 @@ impl Core {
         leads_alone(&self.raft.metrics().borrow_watched())
     }
 
+    /// The index of the last entry in this node's log, or 0 if the log is empty.
     pub(crate) fn last_log(&self) -> u64 {
         self.raft.metrics().borrow_watched().last_log_index.unwrap_or(0)
     }
@@ -219,6 +225,7 @@ impl Core {
 }
 
 /// Whether these metrics belong to the leader of a single-node cluster, which needs no heartbeats and no elections.
-pub(crate) fn leads_alone(core: &openraft::RaftMetrics<TypeConfig>) -> bool {
-    core.state == openraft::ServerState::Leader && core.membership_config.membership().nodes().count() == 1
+pub(crate) fn leads_alone(metrics: &openraft::RaftMetrics<TypeConfig>) -> bool {
+    metrics.state == openraft::ServerState::Leader
+        && metrics.membership_config.membership().nodes().count() == 1
 }

@@ -1,5 +1,7 @@
 //! Maps notification channels (a person's settings for getting messages by mail or chat) to and from protobuf. `fields.rs` explains the
-//! macros.
+//! macros, and `stratavore_model::channel` explains the fields.
+//!
+//! `message!(A as B { x, y: z })` maps the model's type `A` to the protobuf message `B`, in which the field `y` is called `z`.
 
 use model::channel::{
     ChannelRecord, Cursor, Destination, Disclosure, Failure, Preferences, Priority, Progress, QuietHours,

@@ -45,6 +45,7 @@ pub(super) fn refuse_god(app: &App) -> Result<()> {
 
 /// Parses the arguments of `launch PROJECT --chat --no-tty --detach` with these additional options.
 pub(super) fn launch_args(project: &str, options: &[String]) -> Result<LaunchArgs> {
+    // "-" is a placeholder for the project, which is filled in after parsing.
     let words = ["launch", "-", "--chat", "--no-tty", "--detach"]
         .into_iter()
         .chain(options.iter().map(String::as_str));
@@ -64,6 +65,7 @@ pub(super) async fn start(app: &App, mut args: LaunchArgs, message: &str) -> Res
     if args.session.agent.is_none() && args.command.is_empty() {
         let project = read::project_for_launch(app, &args.project).await?.unwrap_or_default();
         let project_agent = Kind::parse(&project.agent).unwrap_or_else(|| recognise(&project.command));
+        // `Kind::Command` means that the project runs no agent. `None` leaves the choice to the project.
         args.session.agent = (project_agent == Kind::Command).then_some(Kind::Claude);
     }
     let mut request = Box::pin(launch::request(app, &args)).await?;
@@ -89,8 +91,8 @@ pub(super) async fn get_with_retries(app: &App, name: &str) -> Result<Session> {
     }
 }
 
-/// Sends a message to a session that is not busy, which begins a turn. A session without a runner is resumed first; with `no_queue` the
-/// resume is refused if it would have to wait in the queue.
+/// Sends a message to a session that is not busy. This begins a *turn*: the agent's work on one message. A session that is not `live` has
+/// no runner, and is resumed first. With `no_queue` the resume is refused if it would have to wait in the queue.
 pub(super) async fn send_message(
     app: &App,
     session: &Session,
@@ -113,6 +115,7 @@ pub(super) async fn send_message(
 /// Writes a message or a cancellation to the input of a running chat. Retries reuse the request id, so the input arrives only once.
 pub(super) async fn send_order(app: &App, session: &Session, order: &ChatCommand) -> Result<()> {
     let line = order.line();
+    // An agent that speaks the Agent Client Protocol (ACP) always takes messages in this way.
     let is_chat = session::spec(session).chat || session::kind(session) == Kind::Acp;
     if !is_chat {
         return Err(Failure::new(Exit::Conflict, format!("{} cannot take this message", session.name))

@@ -10,10 +10,11 @@ use crate::session::summary;
 /// The agent may not count a slash command or a cancelled turn as a turn. Such a turn is over when the session has been idle this long.
 const UNCOUNTED_TIMEOUT: Duration = Duration::from_secs(5);
 /// Any turn is over when the session has been idle this long, even if the agent never took the message or the files were never stored.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Whether the session is starting, working, stopping or waiting for something, and so cannot take a new message.
 pub(crate) fn is_busy(session: &Session) -> bool {
+    // A `resting` session has no runner. A `found` one is known only from its stored files.
     !matches!(session.state.as_str(), "idle" | "failed" | "resting" | "found")
 }
 
@@ -24,6 +25,7 @@ pub(crate) struct Turn {
     number: u32,
     /// The turn may end without raising the session's number of turns.
     pub(crate) may_be_uncounted: bool,
+    /// When [`Self::is_over`] first saw the session not busy; `None` while it is busy.
     idle_since: Option<Instant>,
 }
 
@@ -39,18 +41,20 @@ impl Turn {
         self.may_be_uncounted || summary(session).turns >= self.number
     }
 
-    /// Whether the turn has ended. If the session's files are checkpointed, this also waits for the checkpoint of this turn.
+    /// Whether the turn has ended. If the session's files are stored after each turn, that checkpoint must have been stored too.
     pub(crate) fn is_over(&mut self, session: &Session, now: Instant) -> bool {
         if is_busy(session) {
             self.idle_since = None;
             return false;
         }
         let (summary, idle) = (summary(session), now - *self.idle_since.get_or_insert(now));
+        // Do not wait for a checkpoint if the session has never had one, or if it reports a problem with storing.
         let is_stored = summary.checkpoint_turn >= summary.turns
             || summary.checkpoint.is_empty()
             || !summary.problem.is_empty();
+        // A session that is not `live` has no runner, so nothing more will happen.
         !session.live
-            || idle >= TIMEOUT
+            || idle >= IDLE_TIMEOUT
             || if summary.turns >= self.number {
                 is_stored
             } else {
@@ -97,7 +101,7 @@ mod tests {
     #[test]
     fn a_turn_of_an_idle_session_ends_after_a_timeout() {
         let (idle, now) = (session_in("idle", 1, 1), Instant::now());
-        for (message, max_wait) in [("/cost", UNCOUNTED_TIMEOUT), ("work", TIMEOUT)] {
+        for (message, max_wait) in [("/cost", UNCOUNTED_TIMEOUT), ("work", IDLE_TIMEOUT)] {
             let mut turn = Turn::after(&idle, message);
             assert!(!turn.is_over(&idle, now) && !turn.is_over(&idle, now + max_wait / 2));
             assert!(turn.is_over(&idle, now + max_wait));

@@ -29,10 +29,14 @@ pub(super) struct DiffArgs {
 
 pub(super) async fn run(app: &App, args: DiffArgs) -> Result<()> {
     let session = session::get(app, &args.session).await?;
-    let content = content::read_fresh(app, &session, false).await?;
+    // This first asks the session's host to take a checkpoint of the current files.
+    let with_files = false;
+    let content = content::read_fresh(app, &session, with_files).await?;
     let to = content.checkpoint_of_turn(&session, args.turn)?.checkpoint.clone();
+    // A turn is one message to the agent and the work on it. Its checkpoint is taken at its end; turn 0 is the session's start.
     let from =
         content.checkpoint_of_turn(&session, Some(args.turn.map_or(0, |turn| turn - 1)))?.checkpoint.clone();
+    // A vault is a local store for the git objects of checkpoints.
     let scratch = TempVault::new()?;
     // If the current directory is a clone of the same repository, reuse its git objects instead of fetching them.
     scratch.vault.borrow_from(&std::env::current_dir().unwrap_or_default()).ok();

@@ -15,6 +15,7 @@ use crate::cmd::chat::FIRST_MESSAGE_BYTES_MAX;
 use crate::cmd::session_args::Workspace;
 use crate::program::quoted;
 
+/// The choices for where the session's files come from.
 /// `None` lets the cluster choose: the project's directory, or a clone of it if another session works there.
 const WORKSPACES: [Option<Workspace>; 3] = [None, Some(Workspace::Worktree), Some(Workspace::Scratch)];
 
@@ -51,6 +52,7 @@ pub(super) struct Form {
     /// Set by `draw`. Enter launches only after the user could see that the Start button has the focus.
     pub(super) is_start_drawn: bool,
     projects: Vec<Project>,
+    /// The name of the selected project.
     project_name: String,
     /// The agent programs that some host has installed.
     installed: Vec<Kind>,
@@ -151,6 +153,7 @@ impl Form {
         all.into_iter().filter(|field| *field != Field::Message || self.program() != Kind::Command).collect()
     }
 
+    /// Focuses `field`, or the command if `field` is not shown.
     fn set_focus(&mut self, field: Field) {
         let field = if self.fields().contains(&field) { field } else { Field::Command };
         self.is_start_drawn &= field == self.focus;
@@ -173,12 +176,13 @@ impl Form {
             (Phase::Editing, Key::Enter) if self.focus == Field::Start => {
                 return KeyResult::Stay(self.submit());
             }
-            (Phase::Editing, _) => self.edit(key),
+            (Phase::Editing, _) => self.handle_editing_key(key),
         }
         KeyResult::Stay(None)
     }
 
-    fn edit(&mut self, key: &Key) {
+    /// Handles a key that moves the focus or changes a field. The free function `edit` changes a text, and returns whether it fits.
+    fn handle_editing_key(&mut self, key: &Key) {
         let fields = self.fields();
         let at = fields.iter().position(|field| *field == self.focus).unwrap_or(0);
         let next = fields[(at + 1).min(fields.len() - 1)];
@@ -201,6 +205,7 @@ impl Form {
 
     /// Handles a key in a field that offers a fixed set of values.
     fn choose(&mut self, key: &Key) {
+        // The index of the neighbouring value in the key's direction, wrapping around.
         let step = |at: Option<usize>, count: usize| match key {
             Key::Right | Key::Char(' ') => Some((at? + 1) % count),
             Key::Left => Some((at? + count - 1) % count),
@@ -236,6 +241,7 @@ impl Form {
         }
     }
 
+    /// Returns the launch to send, or `None` if the form is not ready for one.
     fn submit(&mut self) -> Option<Effect> {
         if !self.is_start_drawn {
             return None;
@@ -243,7 +249,8 @@ impl Form {
         let project = self.project()?;
         let (program, line) = (self.program(), self.command());
         let command = match (program, line.trim()) {
-            // An empty command would run the project's command, and only without one the host's shell.
+            // An empty line means a shell. The cluster takes an empty command to mean the project's command, so a project that has
+            // one needs the shell spelled out.
             (Kind::Command, "") if project.command.is_empty() => Some(Vec::new()),
             (Kind::Command, "") => Some(shell_command(r#"exec "${SHELL:-sh}""#)),
             (Kind::Command, line) => Some(shell_command(line)),
@@ -271,6 +278,7 @@ fn shell_command(line: &str) -> Vec<String> {
     vec!["sh".into(), "-c".into(), line.into()]
 }
 
+/// Guesses from the path alone whether it is a home directory or `/`.
 fn is_home(path: &str) -> bool {
     let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
     matches!(parts[..], [] | ["root"] | ["home" | "Users", _] | [.., "home"])

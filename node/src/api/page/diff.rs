@@ -21,13 +21,16 @@ use crate::api::caller::{Authorized, Operate};
 use crate::api::error::ApiError;
 use crate::convert::id;
 
+// Limits on the response. What exceeds them is cut off.
 const PATCH_BYTES_MAX: usize = 1 << 20;
 const FILES_MAX: usize = 2000;
 const PATH_BYTES_MAX: usize = 512;
 /// The size limit for both checkpoints with their git history. For a larger session the user must run the diff in a clone of the
 /// repository.
 const PACK_BYTES_MAX: u64 = 512_000_000;
+/// How long to wait for the session's host to take a checkpoint.
 const HOST_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait for other comparisons to release the [`DiffDir`].
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The directory in which a node compares checkpoints. It is locked for one comparison at a time, so that git does not starve Raft of CPU
@@ -89,6 +92,7 @@ impl Api {
                     .push("Its host did not store the present files, so these may be older.".into());
             }
         }
+        // `problem` says why the session cannot be stored at the moment.
         response.notes.extend(Some(summary.problem).filter(|problem| !problem.is_empty()));
         let Some(comparison) = Box::pin(self.checkpoints(&session.id, request.turn)).await? else {
             response.notes.push("No files are stored for this yet.".into());
@@ -110,7 +114,8 @@ impl Api {
         Ok(response)
     }
 
-    /// Asks the session's host to take a checkpoint now. Returns whether that succeeded.
+    /// Asks the session's host to take a checkpoint now. The request goes through a tunnel, a stream that the node relays
+    /// to the host. Returns whether the checkpoint was taken.
     async fn request_checkpoint(&self, who: Authorized<Operate>, session: &str) -> bool {
         let purpose = Some(tunnel_open::Purpose::Checkpoint(true));
         let open = tunnel_request::Message::Open(v1::TunnelOpen { session_id: session.into(), purpose });
@@ -125,9 +130,10 @@ impl Api {
         false
     }
 
-    /// Finds the checkpoints before and after a turn. Turn 0 means all turns. For that, and for a turn that has not ended, the second
-    /// checkpoint is the newest one.
+    /// Finds the checkpoints before and after a turn. Turn 0 means the whole session. In that case, and for a turn that has not ended,
+    /// the second checkpoint is the newest one.
     async fn checkpoints(&self, session: &str, turn: u32) -> Result<Option<Comparison>, ApiError> {
+        // Each start of a session writes its own journal of records. The conversation ends where the newest journal ends.
         let end = conversation::ends(&self.sessions, session).await?.pop();
         let mut records = Records::until(&self.sessions, session, end).await?;
         let (mut from, mut to) = (None::<Mark>, None);
@@ -145,6 +151,7 @@ impl Api {
         Ok(from.zip(to).map(|(from, to)| Comparison(from, to)))
     }
 
+    /// Fetches both checkpoints, compares them, and puts the result into `response`.
     async fn compare(
         &self,
         session: &Session,

@@ -11,6 +11,10 @@ const TTL_MS: u64 = 10_000;
 const HOLD_MS: u64 = 60_000;
 const EPOCH: Epoch = Epoch { incarnation: 1, index: 5 };
 
+// The outcomes of a proposal, for `Leases::on_proposed`.
+const APPLIED: bool = true;
+const NOT_YET_APPLIED: bool = false;
+
 fn host() -> HostId {
     "0123456789".parse().unwrap()
 }
@@ -19,9 +23,12 @@ fn at(ms: u64) -> Moment {
     Duration::from_millis(ms)
 }
 
+/// A cluster with one host.
 struct FakeState {
     view: HostView,
+    /// The runners that a fence may declare dead.
     coverable: Vec<Coverable>,
+    /// The runners from an earlier boot, which count as dead once the reboot is confirmed.
     reboot: Vec<Coverable>,
 }
 
@@ -54,10 +61,12 @@ impl LeaseState for FakeState {
     }
 }
 
+/// What the host may be granted. `lower` says that the host must shorten its deadlines to the normal length.
 fn terms(bound: LeaseBound, lower: bool) -> GrantTerms {
     GrantTerms { host_epoch: EPOCH, ttl_ms: TTL_MS, bound, widen_ms: 0, lower, maintenance: 0 }
 }
 
+/// A renewal of a normal lease. Its field `at` is a log index, not a time.
 fn renewal(received_ms: u64) -> Renewal {
     Renewal {
         host: host(),
@@ -116,7 +125,7 @@ fn p7_a_fence_waits_for_101_percent_of_the_hold_and_names_what_it_covers() {
     assert_eq!(fence.runners.len(), 1, "the longer hold has not passed");
     assert_eq!(fence.host_epoch, EPOCH);
     // The second fence names the same host epoch, whose timer keeps running although the epoch has ended.
-    leases.on_proposed(&Command::FenceHost(fence), true);
+    leases.on_proposed(&Command::FenceHost(fence), APPLIED);
     state.view = HostView { live: None, ready: false, fenced: Some(EPOCH), ..state.view };
     state.coverable.remove(0);
     let due = fences(&tick_through(&mut leases, &state, 61_500, 121_500));
@@ -131,9 +140,9 @@ fn p7_renewals_get_no_answer_until_a_proposed_fence_is_applied() {
     let due = fences(&tick_through(&mut leases, &state, 0, 61_000));
     let fence = Command::FenceHost(due[0].1.clone());
     assert_eq!(leases.on_renewal(&renewal(61_100)).0, RenewalAnswer::NoAnswer);
-    leases.on_proposed(&fence, false);
+    leases.on_proposed(&fence, NOT_YET_APPLIED);
     assert_eq!(leases.on_renewal(&renewal(61_200)).0, RenewalAnswer::NoAnswer);
-    leases.on_proposed(&fence, true);
+    leases.on_proposed(&fence, APPLIED);
     assert_eq!(leases.on_renewal(&renewal(61_300)).0, GRANT);
 }
 
@@ -169,8 +178,8 @@ fn p13_a_stalled_leader_restarts_all_timers() {
     assert!(!fences(&tick_through(&mut leases, &state, 560_500, 561_000)).is_empty());
 }
 
-/// Sends a renewal that confirms `phase`. Returns the phase of the grant, and whether the leader proposes
-/// `LeaseBounded`.
+/// Sends a renewal that confirms `phase` (0 for none), at the log index `at`. `bound` and `lower` are as in
+/// [`terms`]. Returns the phase of the grant, and whether the leader proposes `LeaseBounded`.
 fn bounding(leases: &mut Leases, phase: u64, at: u64, bound: LeaseBound, lower: bool) -> (u64, bool) {
     let request = Renewal { bounded_phase: phase, at, terms: Some(terms(bound, lower)), ..renewal(10) };
     match leases.on_renewal(&request) {

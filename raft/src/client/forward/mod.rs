@@ -50,6 +50,7 @@ enum QueuedRequest {
 }
 
 impl QueuedRequest {
+    /// The channel for the request's result.
     fn into_answer(self) -> oneshot::Sender<ForwardResult> {
         match self {
             Self::Propose(_, answer) | Self::Read(answer) => answer,
@@ -74,7 +75,7 @@ impl Drop for Link {
 pub(crate) struct Forwarder {
     network: Network,
     me: NodeId,
-    /// Tells the failure detector to which node a stream broke.
+    /// When a stream breaks, the peer's id is sent here, to the failure detector.
     broken_streams: mpsc::Sender<NodeId>,
     links: Mutex<BTreeMap<NodeId, Link>>,
 }
@@ -92,7 +93,7 @@ impl Forwarder {
         self.links.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the queue of the stream to `node`. Starts a new task if there is none for the address in `member`.
+    /// Returns the queue of the stream to `node`. Starts a new stream task unless one is running for the address in `member`.
     fn queue(&self, node: NodeId, member: &Member) -> mpsc::Sender<QueuedRequest> {
         let mut links = self.links();
         if let Some(link) = links.get(&node)
@@ -101,24 +102,25 @@ impl Forwarder {
         {
             return link.queue.clone();
         }
-        let (queue, items) = mpsc::channel(QUEUE_MAX);
+        let (queue, requests) = mpsc::channel(QUEUE_MAX);
         let client = self.network.client(node.0, &member.raft_address);
         let notifier = link::StreamLossNotifier { node, to: self.broken_streams.clone() };
-        let task = tokio::spawn(link::run(client, self.me, items, notifier)).abort_handle();
+        let task = tokio::spawn(link::run(client, self.me, requests, notifier)).abort_handle();
         // A peer that moved is dialled at its new address; requests on the old stream have an unknown outcome.
         links.insert(node, Link { address: member.raft_address.clone(), queue: queue.clone(), task });
         queue
     }
 
+    /// Queues a request for `node`, whose address is in `member`, and waits for the result.
     async fn send_request(
         &self,
         node: NodeId,
         member: &Member,
-        item: impl FnOnce(oneshot::Sender<ForwardResult>) -> QueuedRequest,
+        make_request: impl FnOnce(oneshot::Sender<ForwardResult>) -> QueuedRequest,
     ) -> ForwardResult {
         let queue = self.queue(node, member);
         let (sender, answer) = oneshot::channel();
-        if queue.send(item(sender)).await.is_err() {
+        if queue.send(make_request(sender)).await.is_err() {
             return ForwardResult::NotSent("the stream to the leader was closed".into());
         }
         answer.await.unwrap_or_else(|_| ForwardResult::Unknown("the stream to the leader ended".into()))
