@@ -1,4 +1,5 @@
-//! A pool of spare runner directories. The agent creates them and their files while it is idle, so that a start costs only one rename.
+//! A pool of spare runner directories. Each start of a runner needs a directory with a few files in it. The agent creates these while it
+//! is idle, so that a start costs only one rename.
 
 use std::path::{Path, PathBuf};
 
@@ -10,9 +11,10 @@ use crate::shim::prepared_dir;
 /// How many directories are kept ready, at 20 KiB of disk each. In a larger burst of starts the rest create their own files.
 const DIR_POOL_MAX: usize = 16;
 
-/// The prepared directories, under their own directory on the same file system as the runners.
+/// The directories that have been prepared in advance.
 #[derive(Debug)]
 pub(crate) struct DirPool {
+    /// The parent of the prepared directories. It is on the same file system as the directories of the runners.
     root: PathBuf,
     ready: Vec<PathBuf>,
     /// How many directories have been created; the count is used as the name of the next.
@@ -20,7 +22,7 @@ pub(crate) struct DirPool {
 }
 
 impl DirPool {
-    /// Opens the pool at agent startup, which a full disk must not prevent. Removes an earlier agent's leftovers.
+    /// Opens an empty pool and removes an earlier agent's leftovers. It never fails, because the agent must start even on a full disk.
     pub(crate) fn open(root: PathBuf) -> Self {
         if let Err(error) = runner::remove_dir(&root) {
             debug!(%error, "old prepared directories cannot be removed");
@@ -33,7 +35,7 @@ impl DirPool {
         self.ready.len() < DIR_POOL_MAX
     }
 
-    /// Prepares one more directory. Returns false on failure, which only slows the next start: a retry can wait.
+    /// Prepares one more directory. Returns false on failure. A retry can wait, since an empty pool only slows the next start.
     pub(crate) fn fill(&mut self) -> bool {
         if !self.is_low() {
             return true;

@@ -44,15 +44,17 @@ impl FromStr for Epoch {
     type Err = KeyError;
 
     fn from_str(text: &str) -> Result<Self, KeyError> {
-        let bad = || KeyError::Epoch(text.to_owned());
-        let (incarnation, index) = text.split_once('.').ok_or_else(bad)?;
-        Ok(Self { incarnation: number(incarnation).ok_or_else(bad)?, index: number(index).ok_or_else(bad)? })
+        let invalid = || KeyError::Epoch(text.to_owned());
+        let (incarnation, index) = text.split_once('.').ok_or_else(invalid)?;
+        let incarnation = parse_number(incarnation).ok_or_else(invalid)?;
+        let index = parse_number(index).ok_or_else(invalid)?;
+        Ok(Self { incarnation, index })
     }
 }
 
 /// Parses a number in its canonical form only. Other forms that `u64::from_str` accepts (`+1`, `007`) would give one directory a second
 /// name.
-fn number(text: &str) -> Option<u64> {
+fn parse_number(text: &str) -> Option<u64> {
     let canonical = text.bytes().all(|b| b.is_ascii_digit()) && (text.len() == 1 || !text.starts_with('0'));
     if canonical { text.parse().ok() } else { None }
 }
@@ -69,7 +71,7 @@ impl From<&v1::Epoch> for Epoch {
     }
 }
 
-/// One start of one runner; its text form `<runner>-<incarnation>.<index>` names the directory.
+/// One start of one runner; its text form `<runner>-<incarnation>.<index>` names that start's directory on the host.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RunnerKey {
     runner: String,
@@ -127,7 +129,7 @@ impl FromStr for RunnerKey {
     }
 }
 
-/// Why text or wire fields do not name one start.
+/// Why a text or the fields of a message are not a valid [`RunnerKey`] or [`Epoch`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     #[error("`{0}` is not a runner id: ten characters of 0-9 and a-z without i, l, o, u are expected")]

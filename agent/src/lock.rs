@@ -1,4 +1,4 @@
-//! Lock files: held through an open file, and released by the kernel however the process ends.
+//! Lock files. A lock is held as long as its file is open, so the kernel releases it no matter how the process ends.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -14,7 +14,7 @@ use rustix::io::Errno;
 /// File system errors.
 pub(crate) fn take(path: &Path) -> io::Result<Option<File>> {
     let file = match open(path) {
-        // The file system is read-only, which must not prevent stopping the runners.
+        // The lock must be available on a read-only file system too, so that the runners can still be stopped.
         Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => open_read_only(path)?,
         other => other?,
     };
@@ -29,7 +29,7 @@ fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)
 }
 
-/// If the file does not exist, the lock has never been taken; its directory is then locked instead.
+/// Opens the lock file without creating it. If it does not exist, the lock has never been taken, and its directory is opened instead.
 fn open_read_only(path: &Path) -> io::Result<File> {
     match (File::open(path), path.parent()) {
         (Err(error), Some(dir)) if error.kind() == io::ErrorKind::NotFound => File::open(dir),

@@ -14,8 +14,10 @@ use crate::errors::Result;
 #[derive(Debug)]
 pub(crate) struct App {
     pub(crate) globals: Globals,
+    /// The selected cluster.
     target: OnceCell<Target>,
     client: OnceCell<Client>,
+    /// Set by [`Self::prefer_runner_access`].
     prefers_runner_access: Cell<bool>,
 }
 
@@ -84,8 +86,9 @@ impl App {
                 }
                 let target = self.target()?;
                 let client = Client::new(target.dialer()?, self.globals.timeout, self.globals.debug);
-                let next = if target.name == LOCAL { "stratavore up" } else { "" };
-                Ok(self.client.get_or_init(|| client.with_unreachable_advice(next)))
+                // `LOCAL` is the context of the cluster that `stratavore up` starts on this machine.
+                let advice = if target.name == LOCAL { "stratavore up" } else { "" };
+                Ok(self.client.get_or_init(|| client.with_unreachable_advice(advice)))
             }
         }
     }

@@ -11,13 +11,15 @@ pub(crate) enum CheckStatus {
     Fail,
 }
 
-/// The result of one check: what was checked, what was found, and what the user should do about it.
+/// The result of one check.
 #[derive(Debug, Serialize)]
 pub(crate) struct Check {
+    /// What was checked.
     pub(crate) name: String,
     pub(crate) verdict: CheckStatus,
+    /// What was found.
     pub(crate) detail: String,
-    /// The suggested next step.
+    /// What the user should do about it. A check that passed has none.
     pub(crate) next: Option<String>,
 }
 

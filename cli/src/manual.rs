@@ -1,4 +1,4 @@
-//! Manual pages, generated from the same grammar as `--help`.
+//! Manual pages, generated from the same clap definitions as `--help`.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -15,35 +15,38 @@ pub(crate) fn write(dir: &Path) -> io::Result<()> {
     std::fs::create_dir_all(dir)?;
     let mut grammar = line::grammar();
     grammar.build();
-    pages(&grammar, None, dir)
+    write_pages(&grammar, None, dir)
 }
 
-fn pages(command: &Command, parent: Option<&str>, dir: &Path) -> io::Result<()> {
+/// Writes the page of `command` and those of its visible subcommands. `parent` is the name of the page one level up.
+fn write_pages(command: &Command, parent: Option<&str>, dir: &Path) -> io::Result<()> {
     let name = command.get_display_name().unwrap_or_else(|| command.get_name());
     // The options that every command has appear on the first page only.
     let is_repeated = |arg: &clap::Arg| parent.is_some() && arg.get_help_heading() == Some("Global options");
-    let own = command.clone().mut_args(|arg| if is_repeated(&arg) { arg.hide(true) } else { arg });
-    let man = Man::new(own)
+    let without_repeats =
+        command.clone().mut_args(|arg| if is_repeated(&arg) { arg.hide(true) } else { arg });
+    let man = Man::new(without_repeats)
         .title(name.to_uppercase())
         .date(env!("CARGO_PKG_VERSION"))
         .source("Stratavore")
         .manual("Stratavore Manual");
     let mut page = Vec::new();
     man.render_title(&mut page)?;
-    // An option that is hyphenated cannot be searched for or copied.
+    // Turn off hyphenation (`.nh`) and justification (`.ad l`). An option that is split across lines cannot be searched for or copied.
     page.write_all(b".nh\n.ad l\n")?;
     man.render_name_section(&mut page)?;
-    // clap_mangen's synopsis lacks the `--` before a command, and it would run the examples together.
+    // The synopsis and the closing sections are built here. clap_mangen would omit the `--` before a command, and would run the examples
+    // together.
     page.write_all(synopsis(command).render().as_bytes())?;
     man.render_description_section(&mut page)?;
     man.render_options_section(&mut page)?;
     if command.has_subcommands() {
         man.render_subcommands_section(&mut page)?;
     }
-    page.write_all(ending(command, parent).render().as_bytes())?;
+    page.write_all(closing_sections(command, parent).render().as_bytes())?;
     std::fs::write(dir.join(format!("{name}.1")), page)?;
-    let mut visible = command.get_subcommands().filter(|inner| !inner.is_hide_set());
-    visible.try_for_each(|inner| pages(inner, Some(name), dir))
+    let mut visible = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
+    visible.try_for_each(|subcommand| write_pages(subcommand, Some(name), dir))
 }
 
 fn synopsis(command: &Command) -> Roff {
@@ -55,14 +58,15 @@ fn synopsis(command: &Command) -> Roff {
     roff
 }
 
-fn ending(command: &Command, parent: Option<&str>) -> Roff {
+/// The notes and examples. They are followed by the exit codes on the top page, and by references on all other pages.
+fn closing_sections(command: &Command, parent: Option<&str>) -> Roff {
     let mut roff = Roff::new();
-    let after = command.get_after_long_help().or_else(|| command.get_after_help());
-    if let Some(after) = after.map(ToString::to_string) {
-        if !after.starts_with("Example") {
+    let after_help = command.get_after_long_help().or_else(|| command.get_after_help());
+    if let Some(after_help) = after_help.map(ToString::to_string) {
+        if !after_help.starts_with("Example") {
             roff.control("SH", ["NOTES"]);
         }
-        for line in after.lines().map(str::trim) {
+        for line in after_help.lines().map(str::trim) {
             match line {
                 "Example:" | "Examples:" => roff.control("SH", ["EXAMPLES"]),
                 "" => roff.control("PP", []),

@@ -1,7 +1,7 @@
 //! The types of ids and names. They are validated when parsed, ordered, and cheap to clone.
 //!
 //! The incarnation is a number that each recovery (a restore from a backup, or a forced recovery of a lost quorum) raises. Epochs and event
-//! ids begin with it, so they keep growing even when a recovery loses log entries.
+//! ids are positions in the Raft log. They begin with the incarnation, so they keep growing even when a recovery loses log entries.
 
 use std::fmt;
 use std::str::FromStr;
@@ -16,7 +16,7 @@ pub const ID_ALPHABET: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
 /// Names are used as DNS labels, AMQP routing words, metric labels and path parts: 63 bytes fits all of them.
 pub const NAME_BYTES_MAX: usize = 63;
 
-/// Why a text is not a valid identifier.
+/// Why a text is not a valid identifier. `what` is the kind of identifier, such as "runner id", and `text` is the start of the input.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdError {
     /// Not a name: see [`NAME_BYTES_MAX`] and the rule in the message.
@@ -60,6 +60,7 @@ macro_rules! text_serde {
     };
 }
 
+/// Defines an id type of `$length` characters from [`ID_ALPHABET`]. `$what` names the type in error messages.
 macro_rules! fixed_id {
     ($(#[$doc:meta])* $type:ident, $length:literal, $what:literal) => {
         $(#[$doc])*
@@ -100,9 +101,10 @@ macro_rules! fixed_id {
             type Err = IdError;
 
             fn from_str(text: &str) -> Result<Self, IdError> {
-                let wrong = || IdError::Id { what: $what, text: excerpt(text), length: $length };
-                let bytes: [u8; $length] = text.as_bytes().try_into().map_err(|_| wrong())?;
-                if bytes.iter().all(|byte| ID_ALPHABET.contains(byte)) { Ok(Self(bytes)) } else { Err(wrong()) }
+                let invalid = || IdError::Id { what: $what, text: excerpt(text), length: $length };
+                let bytes: [u8; $length] = text.as_bytes().try_into().map_err(|_| invalid())?;
+                let is_in_alphabet = bytes.iter().all(|byte| ID_ALPHABET.contains(byte));
+                if is_in_alphabet { Ok(Self(bytes)) } else { Err(invalid()) }
             }
         }
 
@@ -110,6 +112,7 @@ macro_rules! fixed_id {
     };
 }
 
+/// Defines a name type, whose text must pass [`is_name`]. `$what` names the type in error messages.
 macro_rules! name {
     ($(#[$doc:meta])* $type:ident, $what:literal) => {
         $(#[$doc])*
@@ -165,7 +168,7 @@ fixed_id!(
     HostId, 10, "host id"
 );
 fixed_id!(
-    /// Identifies a join token. It is not the token's secret.
+    /// Identifies a token, such as the join token with which a machine or a user enters the cluster. It is not the token's secret.
     TokenId, 10, "token id"
 );
 name!(
@@ -185,7 +188,7 @@ name!(
     RunnerName, "runner name"
 );
 
-/// A control-plane node. Never reused, the first is 1.
+/// Identifies a node of the Raft cluster. Ids count from 1 and are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NodeId(pub u64);
 
@@ -199,8 +202,9 @@ impl FromStr for NodeId {
     type Err = IdError;
 
     fn from_str(text: &str) -> Result<Self, IdError> {
-        let wrong = || IdError::Number { what: "node id", text: excerpt(text), expected: "a number above 0" };
-        text.parse().ok().filter(|n| *n > 0).map(Self).ok_or_else(wrong)
+        let invalid =
+            || IdError::Number { what: "node id", text: excerpt(text), expected: "a number above 0" };
+        text.parse().ok().filter(|n| *n > 0).map(Self).ok_or_else(invalid)
     }
 }
 
@@ -214,6 +218,7 @@ pub struct Incarnation {
     pub nonce: [u8; 16],
 }
 
+/// Parses exactly `N` numbers that are separated by dots.
 fn parse_dotted<const N: usize>(text: &str) -> Option<[u64; N]> {
     let mut numbers = [0; N];
     let mut parts = text.split('.');
@@ -225,8 +230,8 @@ fn parse_dotted<const N: usize>(text: &str) -> Option<[u64; N]> {
     parts.next().is_none().then_some(numbers)
 }
 
-/// A position in the Raft log, qualified by the incarnation. It identifies one start of a runner by the entry that placed it (rule P2), one
-/// admission of a host (rule P3), or the state at some index.
+/// A position in the Raft log, qualified by the incarnation. It has three uses. The entry that placed a runner identifies that start of
+/// the runner (rule P2). The entry that admitted a host identifies that admission (rule P3). Any entry identifies the state as of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch {
     /// The cluster's incarnation when the entry was applied.
@@ -268,7 +273,7 @@ pub struct EventId {
 }
 
 impl EventId {
-    /// The greatest id below it; itself when there is none.
+    /// The greatest id below this one in the same incarnation, or this id if there is none.
     #[must_use]
     pub const fn previous(self) -> Self {
         match (self.ordinal.checked_sub(1), self.index.checked_sub(1)) {
@@ -278,7 +283,7 @@ impl EventId {
         }
     }
 
-    /// The least id above it.
+    /// The least id above this one.
     #[must_use]
     pub const fn next(self) -> Self {
         match self.ordinal.checked_add(1) {
@@ -298,13 +303,13 @@ impl FromStr for EventId {
     type Err = IdError;
 
     fn from_str(text: &str) -> Result<Self, IdError> {
-        let wrong = || IdError::Number {
+        let invalid = || IdError::Number {
             what: "event id",
             text: excerpt(text),
             expected: "INCARNATION.INDEX.ORDINAL",
         };
-        let [incarnation, index, ordinal] = parse_dotted(text).ok_or_else(wrong)?;
-        let ordinal = u32::try_from(ordinal).map_err(|_| wrong())?;
+        let [incarnation, index, ordinal] = parse_dotted(text).ok_or_else(invalid)?;
+        let ordinal = u32::try_from(ordinal).map_err(|_| invalid())?;
         Ok(Self { incarnation, index, ordinal })
     }
 }

@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use crate::host::HostRecord;
 
-/// The feature (a word that a host's agent reports) of a host that offers [`Isolation::User`].
+/// A host's agent reports what it can do as a list of words, its features. This one means that the host offers [`Isolation::User`].
 pub const FEATURE: &str = "isolation:user";
 /// The feature of a host that applies [`Isolation::User`] to every runner, even if the launch did not ask for it.
 pub const ALWAYS_FEATURE: &str = "isolation:always";

@@ -1,8 +1,8 @@
-//! Parking: a session releases its host for a higher priority, for lack of memory or because its budget is spent. Its runner is then
-//! pending until that reason is gone. The scheduler and several commands use these rules.
+//! A session is *parked* when it has to release its host: a runner of higher priority preempts it, memory runs short, or its budget is
+//! spent. Its runner is then pending until that reason is gone. The scheduler and several commands use these rules.
 //!
-//! The program is stopped in an orderly way, so its host saves the conversation and files. A turn (one message and the agent's work on it)
-//! that was interrupted continues at the next start.
+//! The program is stopped in an orderly way, so its host saves the conversation and files. A *turn* is one message and the agent's work on
+//! it. An interrupted turn continues at the next start.
 
 use serde::Serialize;
 
@@ -22,10 +22,10 @@ pub(crate) const PARKED: &str = "parked";
 pub(crate) const MEMORY_PRESSURE: &str = "memory_pressure";
 /// Reason of an end by the kernel's OOM killer.
 const OOM: &str = "oom";
-/// How many consecutive OOM kills a session is resumed after. Beyond that it evidently needs more memory than it can get.
+/// A session is resumed after at most this many consecutive OOM kills. Beyond that it evidently needs more memory than it can get.
 const OOM_KILLS_MAX: usize = 3;
 
-/// How long after a turn or after input a session counts as idle. Typed input shows as a new turn within this time.
+/// A session counts as idle once this much time has passed since its last turn or input. Typed input shows as a new turn within this time.
 pub const QUIET_MS: u64 = 3000;
 /// A session that has returned from parking keeps its host this long, so that people get to use it.
 pub const PROTECTED_MS: u64 = 5 * 60_000;
@@ -72,13 +72,14 @@ pub enum Victim {
 }
 
 impl Victim {
-    /// Returns `None` for a runner that cannot be preempted, such as a plain command, a task (a session that ends after one turn anyway),
-    /// or a session that someone is attached to.
+    /// Returns `None` for a runner that cannot be preempted, such as a plain command, a session that someone is attached to, or a task.
+    /// A task is a session that ends after one turn anyway.
     #[must_use]
     pub fn of(state: &State, runner: &RunnerRecord, now: Millis) -> Option<Self> {
-        let runs = runner.state == RunnerState::Running && runner.want == Want::Run;
-        let session = of_runner(state, runner).filter(|session| runs && !session.summary.attached)?;
+        let is_running = runner.state == RunnerState::Running && runner.want == Want::Run;
+        let session = of_runner(state, runner).filter(|session| is_running && !session.summary.attached)?;
         let activity = session.shown_state(state);
+        // The cost of the model request that a budget had too little left for, if any. A meter records what one start has spent.
         let refused = meter(state, session.id, runner.epoch?).and_then(|meter| meter.refused);
         let is_blocked = |request: &Cost| blocking_budget(state, runner, *request).is_some();
         if let Some(request) = refused.filter(|_| activity == "parked").filter(is_blocked) {
@@ -94,6 +95,7 @@ impl Victim {
         }
         match activity {
             "idle" | "failed" if now.since(session.active_at) >= QUIET_MS => Some(Self::Idle),
+            // "running" means that the program does not report its activity, and "lost" that the cluster cannot tell whether it runs.
             "running" | "lost" => None,
             _ => Some(Self::Busy),
         }
@@ -141,7 +143,8 @@ pub fn follows_lack_of_memory(runner: &RunnerRecord) -> bool {
 /// Marks a running session as parked, and asks its host to stop it.
 pub(crate) fn park(tx: &mut Tx<'_>, runner: RunnerRecord, parked: Parked) {
     let marks = Marks { parked: Some(parked), ..runner.marks };
-    ask_to_stop(tx, RunnerRecord { marks, ..runner }, false, AfterStop::Move);
+    let force = false;
+    ask_to_stop(tx, RunnerRecord { marks, ..runner }, force, AfterStop::Move);
 }
 
 /// Whether this end parks the runner for memory. A plain command has no state to resume from.
@@ -153,8 +156,8 @@ pub(crate) fn is_for_memory(runner: &RunnerRecord, end: &End) -> bool {
 
 /// The parking mark that a runner gets if it is queued again after this end.
 pub(crate) fn mark_after(runner: &RunnerRecord, end: &End) -> Option<Parked> {
-    let memory = Parked { reason: Reason::Memory, room_for: None, request: Cost::default() };
-    runner.marks.parked.or_else(|| is_for_memory(runner, end).then_some(memory))
+    let for_memory = Parked { reason: Reason::Memory, room_for: None, request: Cost::default() };
+    runner.marks.parked.or_else(|| is_for_memory(runner, end).then_some(for_memory))
 }
 
 /// Emits the events of a runner that has just become pending, if it is parked.

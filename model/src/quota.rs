@@ -1,9 +1,11 @@
-//! Quotas on the runners, CPU and memory in use: those of a project, those in its `.stratavore.yaml` (the file), and global ones. Launches,
-//! the scheduler and placements check them.
+//! Quotas limit the runners, CPU and memory in use. They are set for a project, in the project's `.stratavore.yaml` ("the file"), or
+//! globally. Launches, the scheduler and placements check them.
 //!
 //! These quotas count placed runners and are checked at placement, so the order of the queue decides who gets freed capacity. A project's
-//! `max_runners` is different: a runner is admitted under it while still pending ([`crate::lifecycle`]). `god` is an operator's reason for
-//! exempting a runner from quotas and budgets, and is empty for other runners.
+//! `max_runners` is different: a runner is admitted under it while still pending ([`crate::lifecycle`]).
+//!
+//! `spec.god` is an operator's reason for exempting a runner from quotas and budgets, and is empty for other runners. `spec.together` means
+//! that the runners of a launch must all start at once. `Usage::excess` returns the quota that a number of further runners would exceed.
 
 mod file;
 #[cfg(test)]
@@ -27,11 +29,11 @@ use crate::state::State;
 pub const TOKENS_PER_DAY: &str = "max-tokens-per-day";
 
 const MIB: u64 = 1 << 20;
-/// The smallest share. An agent program does not start with less.
+/// The smallest [`Share`]. A coding agent does not start with less.
 const SHARE_MIN: Share = Share { cpu_milli: 100, memory_bytes: 512 * MIB };
 /// The share under a global quota when there is no limit on runners to divide the quota by.
 const SHARE_DEFAULT: Share = Share { cpu_milli: 1000, memory_bytes: 2048 * MIB };
-/// How many queued runners a launch assumes to be placed before its own.
+/// A launch assumes that the queued runners are placed before its own. It looks at this many of them at most.
 const QUEUE_SCAN_MAX: usize = 1000;
 
 /// What a quota limits.
@@ -81,7 +83,7 @@ pub enum Scope {
     Global,
 }
 
-/// The quotas of one scope; 0 = none.
+/// The quotas of one scope; 0 means no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 pub struct Quotas {
     pub runners: u64,
@@ -140,12 +142,12 @@ struct ApplicableQuotas {
 impl ApplicableQuotas {
     /// Returns `None` if no quota other than the project's `max_runners` applies.
     fn of(state: &State, project: &ProjectName, spec: &RunnerSpec) -> Option<Self> {
-        let rules = Self {
+        let applicable = Self {
             project: state.project(project)?.quotas(),
             file: spec.file.as_ref().map(|file| file.quotas).unwrap_or_default(),
             global: state.global_quotas(),
         };
-        (spec.god.is_empty() && rules.limits().next().is_some()).then_some(rules)
+        (spec.god.is_empty() && applicable.limits().next().is_some()).then_some(applicable)
     }
 
     /// The limits checked at placement. A limit from the file is ignored if it lowers nothing.
@@ -172,25 +174,25 @@ impl ApplicableQuotas {
     }
 
     /// Divides the project's quota, or else the global one, equally among the runners that it allows. The file can only make the result
-    /// smaller.
+    /// smaller. A share is raised to `least`, but never above a quota. `default` is the share if the number of runners is not limited.
     fn share_of(&self, resource: Resource, least: u64, default: u64) -> u64 {
-        let part = |quotas: Quotas, runners: u64| {
+        let per_runner = |quotas: Quotas, runners: u64| {
             let limit = Some(quotas.of(resource)).filter(|limit| *limit > 0)?;
             Some(limit.checked_div(runners).unwrap_or(default).max(least))
         };
-        let granted =
-            part(self.project, self.project.runners).or_else(|| part(self.global, self.global.runners));
+        let base_share = per_runner(self.project, self.project.runners)
+            .or_else(|| per_runner(self.global, self.global.runners));
         let runners = Some(self.file.runners).filter(|runners| (1..self.project.runners).contains(runners));
-        let own = part(self.file, runners.unwrap_or(self.project.runners));
+        let file_share = per_runner(self.file, runners.unwrap_or(self.project.runners));
         let limits = self.limits().filter(|(_, of, _)| *of == resource).map(|(.., limit)| limit);
-        granted.into_iter().chain(own).chain(limits).min().unwrap_or(0)
+        base_share.into_iter().chain(file_share).chain(limits).min().unwrap_or(0)
     }
 }
 
 /// The share that a runner with this spec would get if it were placed now.
 #[must_use]
 pub fn share(state: &State, project: &ProjectName, spec: &RunnerSpec) -> Share {
-    ApplicableQuotas::of(state, project, spec).map(|rules| rules.share(spec)).unwrap_or_default()
+    ApplicableQuotas::of(state, project, spec).map(|quotas| quotas.share(spec)).unwrap_or_default()
 }
 
 /// Whether any quota that is checked at placement applies to a runner with this spec.
@@ -219,7 +221,8 @@ pub fn max_runners_message(state: &State, project: &ProjectName) -> String {
 #[must_use]
 pub fn tokens_per_day<'a>(state: &'a State, scope: &str) -> Option<&'a Budget> {
     spending::budgets(state, Some(scope))
-        .find(|it| (it.period, it.unit) == (Period::Daily, Unit::Tokens) && it.action != Action::Warn)
+        .filter(|budget| (budget.period, budget.unit) == (Period::Daily, Unit::Tokens))
+        .find(|budget| budget.action != Action::Warn)
 }
 
 /// The quota usage after the queued runners that fit have been placed. The queue is not read if it cannot affect this launch.
@@ -233,9 +236,9 @@ fn usage_after_queue<'a>(
     if count == 0 || !applies(state, project, spec) || usage.excess(project, spec, 1).is_some() {
         return usage;
     }
-    let is_shared = state.global_quotas() != Quotas::default();
+    let has_global_quota = state.global_quotas() != Quotas::default();
     for runner in state.queue().take(QUEUE_SCAN_MAX).filter_map(|id| state.runner(id)) {
-        if (is_shared || runner.project == *project)
+        if (has_global_quota || runner.project == *project)
             && runner.backoff_until(state.now()).is_none()
             && !crate::parking::waits_for_budget(state, runner)
             && usage.excess(&runner.project, &runner.spec, 1).is_none()
@@ -278,7 +281,7 @@ pub(crate) fn count_within_quotas(
             Err(Rejected::new(Code::QuotaReached, excess.cause(), next))
         }
         Some(_) if spec.together => Ok(0),
-        Some(_) => Ok((1..count).take_while(|some| usage.excess(project, spec, *some).is_none()).count()),
+        Some(_) => Ok((1..count).take_while(|fewer| usage.excess(project, spec, *fewer).is_none()).count()),
     }
 }
 

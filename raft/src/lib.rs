@@ -1,8 +1,8 @@
 //! Raft consensus and storage for a node, behind one [`Handle`]. No type of openraft or RocksDB appears in this crate's interface.
 //!
 //! A proposal is encoded once and appended to the log database. One thread syncs all recent appends to disk together. Once the entry is
-//! committed, each node applies it: the `model` crate computes the changes, the caller gets its reply, and one RocksDB write batch stores
-//! the changed rows, the events and the log position. Reads of the state are served from memory.
+//! committed, each node applies it to the replicated state. The `model` crate computes the changes, and the proposer gets its reply.
+//! One RocksDB write batch then stores the changed rows, the emitted events and the log position. Reads are served from memory.
 
 mod client;
 mod cluster;

@@ -5,8 +5,8 @@ use stratavore_proto::v1;
 
 use crate::shim::deadline;
 
-/// The revision number of such a record. A shim counts one revision for each state change, so this is higher than any that it can have
-/// reported.
+/// The revision number of such a record. The record with the higher revision wins. A shim counts one revision for each state change, so
+/// this number is higher than any that the shim can have reported.
 pub(super) const REV_WITHOUT_SHIM: u64 = 1000;
 
 /// What the host can observe about a dead shim that left no record.
@@ -14,7 +14,8 @@ pub(super) const REV_WITHOUT_SHIM: u64 = 1000;
 pub struct DeadShim {
     /// Whether the machine has rebooted since the shim started.
     pub rebooted: bool,
-    /// Whether the shim's deadline had passed; the kernel kills a shim at that time (rule P11 in docs/protocol.md).
+    /// Whether the shim's deadline had passed. The deadline limits how long a runner may run without contact with the cluster, and the
+    /// kernel kills the shim at that time (rule P11 in docs/protocol.md).
     pub deadline_passed: bool,
     /// The runner's remaining processes that cannot be killed (rule P15).
     pub leftovers: Vec<String>,

@@ -2,8 +2,8 @@
 //! terminal and outlives the agent.
 //!
 //! A shim keeps writing to the directory that it was started in, even when the agent's data directory has since been moved to another
-//! disk, or replaced by a backup. The lock file that the shim holds open reveals that directory. While the runner is_alive, its directory
-//! in the new data directory links to the output log in the home; when it ends, the log is copied over.
+//! disk, or replaced by a backup. The lock file that the shim holds open reveals that directory. While the runner runs, its directory in
+//! the new data directory (`dir` below) links to the output log in the home. When the runner ends, the log is copied over.
 
 use std::fs::{self, File};
 use std::io;
@@ -22,13 +22,13 @@ use crate::shim::wire::Record;
 /// The suffix that the kernel appends to the name of an open file that was removed.
 const DELETED_SUFFIX: &str = " (deleted)";
 
-/// The new name of the outdated copy of the log, while [`link_log`] has put a symlink in its place.
+/// A moved or restored data directory has an outdated copy of the log. [`link_log`] renames it to this, and puts a symlink in its place.
 const COPIED_LOG: &str = "log.copied";
 
 /// The home of the shim `pid`; `None` when the process holds no shim lock, or belongs to another user.
 pub(super) fn of_shim(pid: i32) -> Option<PathBuf> {
-    let open = fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
-    open.flatten().find_map(|entry| {
+    let open_files = fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
+    open_files.flatten().find_map(|entry| {
         let target = fs::read_link(entry.path()).ok()?;
         let target = PathBuf::from(target.to_str()?.trim_end_matches(DELETED_SUFFIX));
         (target.file_name()? == LOCK).then(|| target.parent().map(Path::to_path_buf)).flatten()
@@ -58,6 +58,7 @@ pub(super) fn shims() -> Vec<(i32, RunnerKey, PathBuf)> {
         let key = home.file_name()?.to_str()?.parse().ok()?;
         Some((pid, key, home))
     };
+    // `all` lists the ids of all visible processes.
     all().into_iter().filter(is_shim).filter_map(describe).collect()
 }
 
@@ -94,17 +95,17 @@ pub(super) fn import_files(dir: &Path, reported: Option<&Record>) -> io::Result<
     let Some(record) = record else { return Ok(None) };
     let new_log = dir.join("log.new");
     super::adopt::remove_dir(&new_log)?;
-    let copied = dir.join(COPIED_LOG);
+    let outdated_log = dir.join(COPIED_LOG);
     if copy_log(&home_log, &new_log).is_ok() {
         fs::remove_file(&local_log)?;
         fs::rename(&new_log, &local_log)?;
-        super::adopt::remove_dir(&copied)?;
+        super::adopt::remove_dir(&outdated_log)?;
     } else {
         // The home cannot be read, so the outdated copy of the log is put back.
         super::adopt::remove_dir(&new_log)?;
         fs::remove_file(&local_log)?;
-        if copied.exists() {
-            fs::rename(&copied, &local_log)?;
+        if outdated_log.exists() {
+            fs::rename(&outdated_log, &local_log)?;
         }
     }
     let exit_file = ExitFile::create(dir)?;
@@ -119,8 +120,9 @@ fn copy_log(from: &Path, to: &Path) -> io::Result<()> {
         return Err(io::ErrorKind::NotFound.into());
     }
     fs::create_dir(to)?;
-    for first in segments {
-        fs::copy(log::segment_path(from, first), log::segment_path(to, first))?;
+    // A log is a directory of files, its segments. Each is named by the offset of its first byte of output.
+    for offset in segments {
+        fs::copy(log::segment_path(from, offset), log::segment_path(to, offset))?;
     }
     Ok(())
 }

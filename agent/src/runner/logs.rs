@@ -17,7 +17,7 @@ use crate::shim::wire::Stream;
 /// The most output bytes in one message.
 const CHUNK_BYTES_MAX: usize = 32 * 1024;
 
-/// The most messages queued for a reader.
+/// The most messages queued for a client.
 const CHUNKS_MAX: usize = 8;
 
 /// The interval at which a followed log is polled for more output. That is simpler than watching the files, and users who need output
@@ -39,7 +39,7 @@ pub fn read_logs(
     let dir = dir.to_owned();
     tokio::spawn(async move {
         if let Err(error) = stream(dir, request, ended, &sender).await {
-            // A reader that has disconnected does not need the error.
+            // A client that has disconnected does not need the error.
             drop(sender.send(Err(error)).await);
         }
     });
@@ -63,12 +63,12 @@ async fn stream(
         // Checked before reading, so that all output recorded before the end is certain to be read.
         let is_last_pass = !follow || has_ended(&dir, ended.as_ref())?;
         loop {
-            let (back, chunks) = blocking(move || {
+            let (returned_source, chunks) = blocking(move || {
                 let chunks = source.next()?;
                 Ok((source, chunks))
             })
             .await?;
-            source = back;
+            source = returned_source;
             if chunks.is_empty() {
                 break;
             }
@@ -81,8 +81,8 @@ async fn stream(
         if is_last_pass || source.reader.ended() {
             let (offset, dropped_bytes) = (source.reader.next_offset(), source.take_unreported_missing());
             if dropped_bytes > 0 {
-                let rest = v1::ReadLogsResponse { offset, dropped_bytes, ..Default::default() };
-                drop(sender.send(Ok(rest)).await);
+                let trailing_gap = v1::ReadLogsResponse { offset, dropped_bytes, ..Default::default() };
+                drop(sender.send(Ok(trailing_gap)).await);
             }
             return Ok(());
         }
@@ -104,7 +104,7 @@ fn has_ended(dir: &Path, ended: Option<&watch::Receiver<bool>>) -> io::Result<bo
 /// A log that is being sent.
 struct Source {
     reader: LogReader,
-    /// The number of missing bytes that have been reported to the reader.
+    /// The number of missing bytes that have been reported to the client.
     missing_reported: u64,
 }
 
@@ -118,6 +118,7 @@ impl Source {
     /// About one message's worth of the next output; empty when there is no more for now. A terminal writes in pieces of a few bytes,
     /// and each message costs several switches between threads and processes, so pieces are batched.
     fn next(&mut self) -> io::Result<Vec<v1::ReadLogsResponse>> {
+        // Each piece comes with the number of bytes that are missing before it.
         let mut chunks: Vec<(Piece, u64)> = Vec::new();
         let mut capacity = CHUNK_BYTES_MAX;
         while capacity > 0
@@ -161,11 +162,12 @@ fn start_offset(log_dir: &Path, request: &v1::ReadLogsRequest) -> io::Result<u64
 
 /// Where the last `lines` lines begin; an unfinished last line counts as one. Reads backwards by segments.
 fn tail_offset(log_dir: &Path, lines: u64) -> io::Result<u64> {
-    let all = segments(log_dir)?;
+    let segment_starts = segments(log_dir)?;
     let mut newlines: VecDeque<u64> = VecDeque::new();
+    // The offset at which the output ends. It is set while the newest segment is read.
     let mut end = None;
-    for (at, first) in all.iter().enumerate().rev() {
-        let stop = all.get(at + 1).copied().unwrap_or(u64::MAX);
+    for (at, first) in segment_starts.iter().enumerate().rev() {
+        let stop = segment_starts.get(at + 1).copied().unwrap_or(u64::MAX);
         let found = newlines_between(log_dir, *first, stop, end.is_none().then_some(&mut end))?;
         for newline in found.into_iter().rev() {
             newlines.push_front(newline);
@@ -176,13 +178,14 @@ fn tail_offset(log_dir: &Path, lines: u64) -> io::Result<u64> {
         }
     }
     let end = end.unwrap_or(0);
-    let unfinished = newlines.back().is_none_or(|newline| newline + 1 < end);
-    let wanted = if unfinished { lines } else { lines + 1 };
-    let Some(back) = usize::try_from(wanted).ok().filter(|back| *back > 0) else { return Ok(end) };
-    Ok(newlines.len().checked_sub(back).and_then(|at| newlines.get(at)).map_or(0, |newline| newline + 1))
+    let has_unfinished_line = newlines.back().is_none_or(|newline| newline + 1 < end);
+    // The tail begins after this newline, counted from the end.
+    let nth_last = if has_unfinished_line { lines } else { lines + 1 };
+    let Some(nth_last) = usize::try_from(nth_last).ok().filter(|n| *n > 0) else { return Ok(end) };
+    Ok(newlines.len().checked_sub(nth_last).and_then(|at| newlines.get(at)).map_or(0, |newline| newline + 1))
 }
 
-/// Offsets of the newlines in one segment; `end` receives the offset after its last byte.
+/// Offsets of the newlines from `first` up to `stop`, which is one segment. `end`, if given, receives the offset after the last byte read.
 fn newlines_between(
     log_dir: &Path,
     first: u64,

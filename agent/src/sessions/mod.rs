@@ -1,10 +1,10 @@
-//! Runs agent sessions on this host. A session run is one start of a session here, identified by its epoch. For each run, the agent
-//! brings the session's files to the host, copies the program's transcripts into a journal (an append-only log) that it uploads to
-//! the store on the nodes, and takes checkpoints (snapshots) of the work tree.
+//! Runs the sessions of AI coding programs on this host. A session run is one start of a session here, identified by its epoch. For each
+//! run, this host's agent brings the session's files here and takes checkpoints (snapshots) of the work tree. It also copies the
+//! program's transcripts into a journal, an append-only log, and uploads that to the store on the nodes.
 //!
-//! The code that supervises runners knows nothing of sessions. A session's runner starts at once, with [`entrypoint::session`] as
-//! its command, which waits until the files are there. So the runner can be stopped, is killed if the host loses contact with the
-//! cluster, and shows its progress like any other command.
+//! The code that supervises runners knows nothing of sessions. A session's runner starts at once. Its command is
+//! [`entrypoint::session`], which waits until the files are there. So the runner can be stopped, is killed if the host loses contact
+//! with the cluster, and shows its progress like any other command.
 
 mod checkpoints;
 pub mod entrypoint;
@@ -68,16 +68,22 @@ const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// All sessions of this host.
 #[derive(Debug)]
 pub(crate) struct Sessions {
+    /// The connections to the processes that supervise the runners. It also knows the agent's data directory.
     pub(crate) registry: Arc<Registry>,
     config: AgentSection,
+    /// The Unix accounts under which isolated runners run.
     accounts: Accounts,
     /// The current connection to a node.
     link: watch::Sender<Option<quinn::Connection>>,
     /// The cluster has asked this host to send few messages.
     idle: AtomicBool,
+    /// The summaries of sessions that wait to be sent to the cluster.
     notes: NoteQueue,
+    /// The questions that the sessions' programs ask people.
     pub(crate) inbox: questions::Inbox,
+    /// Reports what the sessions spend on model requests.
     meter: Meter,
+    /// Lets a runner prove its identity when it calls the cluster through this agent.
     voucher: RunnerAuthenticator,
     /// One lock for each session and project. Any task that works on a session's directory holds the session's lock, and a session
     /// run holds it from start to end.
@@ -88,16 +94,18 @@ pub(crate) struct Sessions {
     ports: Mutex<BTreeMap<String, u16>>,
     /// For each unfinished run of an agent program, by runner: how early it is stopped if memory runs short.
     ranks: Mutex<BTreeMap<String, pressure::Rank>>,
+    /// The permits for [`Self::run_tree_job`].
     tree_jobs: Semaphore,
-    /// A new run holds this for reading while it saves its plan, and the cleanup holds it for writing while it removes a session's
-    /// directory.
+    /// A new run holds this for reading while it saves its [`RunPlan`], which records what the run needs to start. The cleanup holds it
+    /// for writing while it removes a session's directory.
     removal_lock: tokio::sync::RwLock<()>,
+    /// The tasks that manage the session runs.
     session_runs: TaskTracker,
 }
 
 impl Sessions {
     /// Starts the background tasks, and resumes the session runs that the previous agent process left. `features` are those that
-    /// the agent announces when it connects.
+    /// the agent announces when it connects. `gauge` reads the host's memory use.
     pub(crate) fn start(
         registry: Arc<Registry>,
         config: AgentSection,
@@ -176,11 +184,13 @@ impl Sessions {
         start: &mut v1::RunnerStart,
     ) -> Result<Option<u32>, Error> {
         let account = self.account(&start.person, start.isolated).await?;
+        // `point_at_proxy` replaces the real API keys, so that model requests go through this host's proxy. `begin_run` calls it too.
         match start.session.clone() {
             Some(spec) => self.begin_run(key, start, &spec, account.as_ref()).await?,
             None => drop(self.point_at_proxy(key, start, account.as_ref()).await?),
         }
-        start.env.push(self.voucher.variable(key, &start.project, account.as_ref().map(|it| it.uid)));
+        let uid = account.as_ref().map(|account| account.uid);
+        start.env.push(self.voucher.variable(key, &start.project, uid));
         let Some(account) = account else { return Ok(None) };
         start.env.splice(0..0, account.variables());
         if start.workdir.is_empty() {
@@ -198,6 +208,7 @@ impl Sessions {
         account: Option<&Account>,
     ) -> Result<(), Error> {
         let session_dir = SessionDir::of(self.registry.dir(), &spec.id)?.for_account(account);
+        // The epoch as a single number, which is how the store names it.
         let epoch = names::number(key.epoch().into());
         let (port, is_new) = self.reserve_ports(key, &spec.id)?;
         let mut plan = RunPlan { account: account.cloned(), ..RunPlan::new(key, epoch, start, spec, port) };
@@ -206,8 +217,8 @@ impl Sessions {
                 locked(&self.ports).remove(&key.to_string());
             }
         };
-        let logins = self.point_at_proxy(key, start, account).await.inspect_err(release_ports)?;
-        plan.start.secrets.extend(logins);
+        let login_variables = self.point_at_proxy(key, start, account).await.inspect_err(release_ports)?;
+        plan.start.secrets.extend(login_variables);
         if is_new {
             let _no_removal = self.removal_lock.read().await;
             session_dir.save(&plan).await.inspect_err(release_ports)?;
@@ -227,15 +238,16 @@ impl Sessions {
         if let Some(port) = ports.get(&key.to_string()) {
             return Ok((*port, false));
         }
-        let first =
+        let first_block =
             session.get(..4).and_then(|hex| u16::from_str_radix(hex, 16).ok()).unwrap_or(0) % PORT_BLOCKS;
-        let is_free = |from: &u16| {
-            !ports.values().any(|taken| taken == from)
-                && (*from..from + PORTS_EACH)
+        let is_free = |start_port: &u16| {
+            !ports.values().any(|taken| taken == start_port)
+                && (*start_port..start_port + PORTS_EACH)
                     .all(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok())
         };
-        let port =
-            (0..PORT_BLOCKS).map(|step| PORTS_FROM + (first + step) % PORT_BLOCKS * PORTS_EACH).find(is_free);
+        let port = (0..PORT_BLOCKS)
+            .map(|step| PORTS_FROM + (first_block + step) % PORT_BLOCKS * PORTS_EACH)
+            .find(is_free);
         let port =
             port.ok_or_else(|| Error::Failed(format!("no ten ports from {PORTS_FROM} on are free")))?;
         ports.insert(key.to_string(), port);
@@ -276,6 +288,7 @@ impl Sessions {
         }
     }
 
+    /// The lock of a session or project. Adding a lock first removes those that nobody uses.
     fn lock_of(&self, name: &str) -> Arc<tokio::sync::Mutex<()>> {
         let mut locks = locked(&self.locks);
         if !locks.contains_key(name) {
@@ -284,6 +297,7 @@ impl Sessions {
         Arc::clone(locks.entry(name.to_owned()).or_default())
     }
 
+    /// A client for the calls of one session run to the node that this agent is connected to.
     fn gateway(&self, session: &str, epoch: u64) -> Gateway {
         Gateway::new(self.link.subscribe(), session, epoch)
     }

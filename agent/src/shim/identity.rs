@@ -1,5 +1,5 @@
-//! `shim.json`, the file in a runner's directory that identifies its processes. The *shim* (the process that owns the runner's terminal
-//! and outlives the agent) writes it before the command execs, so an agent can always find a running command through this file.
+//! `shim.json`, the file in a runner's directory that identifies its processes. The *shim* is the process that owns the runner's terminal
+//! and outlives the agent. It writes the file before the runner's command execs, so an agent can always find a running command.
 
 use std::ffi::CStr;
 use std::fs::{File, OpenOptions};
@@ -38,19 +38,24 @@ fn path(dir: &Path) -> PathBuf {
 /// The content of `shim.json`. `incarnation` and `index` are the runner's *epoch*, which identifies this start of it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
+    /// The newest version of the protocol between agent and shim that this shim speaks.
     pub protocol: u32,
+    /// The runner's id.
     pub runner: String,
     pub incarnation: u64,
     pub index: u64,
+    /// The shim's process id.
     pub pid: i32,
     /// The shim's start time in clock ticks since boot. Together with `pid` it identifies the process uniquely.
     pub start_ticks: u64,
-    /// The process the shim waits for: the command, or the init of its namespace.
+    /// The id of the process that the shim waits for: the command, or the init process of the command's PID namespace.
     pub child: i32,
     /// The start time of [`Self::child`]; 0 if an older shim did not record it.
     #[serde(default)]
     pub child_ticks: u64,
+    /// The kernel's id of the boot in which the shim started.
     pub boot_id: String,
+    /// The Unix socket on which the shim listens for the agent.
     pub socket: PathBuf,
     /// The mechanism that contains the runner's processes: `cgroup`, `pidns` or `weak`.
     pub fence: String,
@@ -60,7 +65,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// An identity without processes, for a runner of which only the key is known.
+    /// An identity without processes, for a runner of which only the id and the epoch (`key`) are known.
     #[must_use]
     pub(crate) fn unknown(key: &RunnerKey, boot_id: &str) -> Self {
         let Epoch { incarnation, index } = key.epoch();
@@ -101,7 +106,7 @@ impl Identity {
         file.write_all(&serde_json::to_vec(self)?)
     }
 
-    /// Reads the file; `None` when there is none, or only a torn one: then no command was ever exec'd.
+    /// Reads the file; `None` when it is missing or only partly written. In both cases no command was ever exec'd.
     ///
     /// # Errors
     /// When it exists but cannot be read.
@@ -135,7 +140,7 @@ fn open(dir: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(path(dir))
 }
 
-/// The boot this process lives in; empty when the kernel does not say.
+/// The kernel's id of the current boot; empty if it cannot be read.
 #[must_use]
 pub fn boot_id() -> String {
     std::fs::read_to_string("/proc/sys/kernel/random/boot_id")

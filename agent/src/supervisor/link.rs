@@ -1,9 +1,9 @@
-//! Handles the *link*, the agent's connection to a node (its *gateway*): builds the agent's first message (the *hello*), checks the
-//! node's answer (the *welcome*), and dispatches every later message from the node.
+//! Handles the *link*, which is the agent's connection to a node. That node is called the *gateway*. This module builds the agent's first
+//! message (the *hello*), checks the node's answer (the *welcome*), and dispatches every later message from the node.
 //!
-//! After a long silence the leader *fences* a host: it declares certain runners dead, and the fence *covers* those. This ends the *host
-//! epoch*, the period for which the host's lease could be renewed. The cluster's *incarnation* is a number that each restore or forced
-//! recovery raises.
+//! A host holds a *lease*, which it keeps renewing over the link; `core.lease` also tracks whether the link is up. After a long silence
+//! the leader *fences* a host: it declares certain runners dead, and the fence is said to *cover* them. This ends the *host epoch*, the
+//! period for which the lease could be renewed. The cluster's *incarnation* is a number that each restore or forced recovery raises.
 
 use prost::Message as _;
 use stratavore_proto::v1;
@@ -47,6 +47,7 @@ impl Core {
     /// Builds the first frame of a connection, which lists every runner on this host (rule P14). Later changes are reported once the
     /// link is up. Reports that are queued for an existing link stay queued, since the new connection may fail.
     pub fn hello(&mut self, connection: u64) -> v1::Hello {
+        // `dirty` holds the runners whose reports wait to be sent. The hello carries those reports.
         if !self.lease.is_up() {
             self.dirty.clear();
         }
@@ -59,6 +60,7 @@ impl Core {
             protocol_min: stratavore_proto::AGENT_PROTOCOL_MIN,
             protocol_max: stratavore_proto::AGENT_PROTOCOL_MAX,
             facts: Some(self.identity.facts.clone()),
+            // The highest position in the Raft log that this host has seen.
             seen: Some(self.seen.into()),
             runners: truncate_to_frame(self.list()),
             host_epoch: self.lease.host_epoch.map(Into::into),
@@ -87,21 +89,23 @@ impl Core {
     }
 }
 
-/// Truncates the list to one frame. Running runners come first, because the leader must know them to readmit a fenced host (rule P3).
-/// The rest is reported as soon as the link is up; until then the cluster at worst shows them as `lost` (rule P14).
+/// Truncates the list of reports so that it fits in one frame. Running runners come first, because the leader must know them to
+/// readmit a fenced host (rule P3). The other runners are reported as soon as the link is up; until then the cluster at worst shows them
+/// as `lost` (rule P14).
 fn truncate_to_frame(mut list: Vec<v1::Observation>) -> Vec<v1::Observation> {
     let size = |report: &v1::Observation| report.encoded_len() + REPORT_FRAMING_BYTES;
     if list.iter().map(size).sum::<usize>() <= LIST_BYTES_MAX {
         return list;
     }
+    // `is_final` is true for the report of an ended runner, so those sort last.
     list.sort_by_key(is_final);
     let mut bytes = 0;
-    let fit = list.iter().take_while(|report| {
+    let fitting = list.iter().take_while(|report| {
         bytes += size(report);
         bytes <= LIST_BYTES_MAX
     });
-    let fit = fit.count();
-    list.truncate(fit);
+    let fitting_count = fitting.count();
+    list.truncate(fitting_count);
     list
 }
 
@@ -109,6 +113,8 @@ fn truncate_to_frame(mut list: Vec<v1::Observation>) -> Vec<v1::Observation> {
 pub fn on_link(core: &mut Core, event: LinkEvent, now_ns: u64, out: &mut Effects) {
     core.lease.now_ns = now_ns;
     match event {
+        // The node sends the set of runners that it wants on this host (`desired`) in parts. Whenever the link changes, `drop_partial`
+        // discards a set that is incomplete.
         LinkEvent::Up(welcome) => {
             drop_partial(core);
             if core.lease.is_up() {
@@ -117,6 +123,7 @@ pub fn on_link(core: &mut Core, event: LinkEvent, now_ns: u64, out: &mut Effects
                     core.runners.iter().filter(|(_, entry)| entry.acked_rev < entry.report.rev);
                 core.dirty.extend(unacknowledged.map(|(key, _)| key.clone()));
             }
+            // If the hello could not list every runner, all of them are reported again.
             if truncate_to_frame(core.list()).len() < core.runners.len() {
                 core.dirty.extend(core.runners.keys().cloned());
             }
@@ -128,6 +135,7 @@ pub fn on_link(core: &mut Core, event: LinkEvent, now_ns: u64, out: &mut Effects
         LinkEvent::Down => {
             drop_partial(core);
             core.lease.disconnect();
+            // An agent that is shutting down no longer waits for the cluster to acknowledge the ends of its runners.
             finish_when_done(core, out);
         }
         LinkEvent::Revoked => on_halt(core, HaltCause::Removed, HaltCause::Removed.reason(), out),
@@ -141,7 +149,7 @@ pub fn on_message(core: &mut Core, message: Message, now_ns: u64, out: &mut Effe
         Message::Desired(desired) => on_desired(core, desired, out),
         Message::ObservedAck(ack) => {
             for acked in ack.runners {
-                on_ack_key(core, &acked, out);
+                on_acknowledged(core, &acked, out);
             }
         }
         Message::Grant(grant) => lease::on_grant(core, &grant, now_ns, out),
@@ -194,7 +202,8 @@ fn kill_covered(core: &mut Core, key: &RunnerKey, out: &mut Effects) {
     execute_stop(core, key, out);
 }
 
-fn on_ack_key(core: &mut Core, acked: &v1::ObservedKey, out: &mut Effects) {
+/// Handles the cluster's acknowledgement of one revision of a runner's report.
+fn on_acknowledged(core: &mut Core, acked: &v1::ObservedKey, out: &mut Effects) {
     match RunnerKey::from_wire(&acked.runner, acked.epoch.as_ref()) {
         Ok(key) => runner::on_ack(core, &key, acked.rev, out),
         Err(error) => warn!(%error, "an acknowledgement has an invalid runner id or epoch"),

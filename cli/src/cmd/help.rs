@@ -34,20 +34,21 @@ pub(crate) fn run(args: &HelpArgs) -> Result<ExitCode> {
         return OK;
     }
     if args.topic == ["exit-codes"] {
-        view::print(&exit_codes().render(None))?;
+        let terminal_width = None;
+        view::print(&exit_codes().render(terminal_width))?;
         return OK;
     }
-    let mut command = line::grammar();
-    command.build();
-    let mut found = &mut command;
+    let mut root_command = line::grammar();
+    root_command.build();
+    let mut command = &mut root_command;
     for word in &args.topic {
-        found = found.find_subcommand_mut(word).ok_or_else(|| {
+        command = command.find_subcommand_mut(word).ok_or_else(|| {
             Failure::new(Exit::NotFound, format!("there is no help about \"{}\"", args.topic.join(" ")))
                 .cause("it is neither a command nor a topic (exit-codes)")
                 .next("stratavore help")
         })?;
     }
-    view::print(&found.render_long_help().ansi().to_string())?;
+    view::print(&command.render_long_help().ansi().to_string())?;
     OK
 }
 

@@ -28,8 +28,9 @@ enum Action {
 }
 
 pub(crate) async fn run(app: &App, args: PricesArgs) -> Result<ExitCode> {
-    let list = if let Some(Action::Set { file }) = args.action {
+    let price_list = if let Some(Action::Set { file }) = args.action {
         let too_large = || std::io::Error::other("it is too large for a price list");
+        // `read` returns `None` for a file that is too large.
         let text = stratavore_settings::file::read(&file)
             .and_then(|text| text.ok_or_else(too_large))
             .map_err(|error| {
@@ -40,11 +41,12 @@ pub(crate) async fn run(app: &App, args: PricesArgs) -> Result<ExitCode> {
         let call = async |channel, request_id| {
             client::budgets(channel).set_prices(SetPricesRequest { request_id, text: text.clone() }).await
         };
+        // With `None`, the client generates the request id.
         app.client()?.mutate("set the prices", None, call).await?
     } else {
         let call = async |channel| client::budgets(channel).get_prices(GetPricesRequest {}).await;
         app.client()?.read("read the prices", call).await?
     };
-    view::spending::prices(app.output(), &list)?;
+    view::spending::prices(app.output(), &price_list)?;
     OK
 }

@@ -14,11 +14,12 @@ const OPEN_FILES_MIN: u64 = 4096;
 
 /// Runs all checks of this machine. They need no cluster.
 pub(crate) fn checks() -> Vec<Check> {
-    let record = Layout::of_user().and_then(|layout| Record::load(&layout)).ok().flatten();
-    let logout = record.as_ref().and_then(logout::check);
+    // If `stratavore up` has started a local cluster, also check that it will survive the user's logout.
+    let local_cluster = Layout::of_user().and_then(|layout| Record::load(&layout)).ok().flatten();
+    let logout_check = local_cluster.as_ref().and_then(logout::check);
     [check_programs(), check_cgroups(), check_namespaces(), check_open_files()]
         .into_iter()
-        .chain(logout)
+        .chain(logout_check)
         .collect()
 }
 
@@ -44,6 +45,7 @@ fn check_cgroups() -> Check {
         );
     };
     let own_cgroups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    // The line that starts with "0::" names the v2 cgroup of this process.
     let path = own_cgroups.lines().find_map(|line| line.strip_prefix("0::")).unwrap_or("/");
     let dir = Path::new(mount).join(path.trim_start_matches('/'));
     let writable = rustix::fs::access(dir.join("cgroup.procs"), rustix::fs::Access::WRITE_OK).is_ok();
@@ -63,6 +65,7 @@ fn check_cgroups() -> Check {
     Check::ok("cgroup v2", format!("{mount}, writable, with {shown}"))
 }
 
+/// The mount point of cgroup v2. `mounts` is the text of `/proc/self/mounts`.
 fn cgroup2_mount(mounts: &str) -> Option<&str> {
     mounts.lines().find_map(|line| {
         let mut fields = line.split(' ').skip(1);
@@ -81,15 +84,16 @@ fn has_v1_controller(mounts: &str, controller: &str) -> bool {
     })
 }
 
+/// Checks that the agent could put a runner in a PID namespace. A user other than root needs a user namespace for that.
 fn check_namespaces() -> Check {
     if rustix::process::geteuid().is_root() {
         return Check::ok("PID namespaces", "running as root");
     }
-    let number =
+    let read_number =
         |path: &str| std::fs::read_to_string(path).ok().and_then(|text| text.trim().parse::<u64>().ok());
-    let allowed = number("/proc/sys/user/max_user_namespaces").is_some_and(|max| max > 0)
-        && number("/proc/sys/kernel/unprivileged_userns_clone").is_none_or(|on| on > 0)
-        && number("/proc/sys/kernel/apparmor_restrict_unprivileged_userns").is_none_or(|on| on == 0);
+    let allowed = read_number("/proc/sys/user/max_user_namespaces").is_some_and(|max| max > 0)
+        && read_number("/proc/sys/kernel/unprivileged_userns_clone").is_none_or(|on| on > 0)
+        && read_number("/proc/sys/kernel/apparmor_restrict_unprivileged_userns").is_none_or(|on| on == 0);
     if allowed {
         return Check::ok("PID namespaces", "allowed for this user");
     }

@@ -22,12 +22,12 @@ const KNOWN_TERMS: [&str; 11] = [
     "dumb",
 ];
 
-/// Returns the user's `TERM` and `COLORTERM`, or nothing if the default suits the terminal. `read_variable` reads this process's
-/// environment.
+/// Returns the user's `TERM` and `COLORTERM`, or nothing if the default suits the terminal. Also returns nothing if `TERM` is not in
+/// [`KNOWN_TERMS`]. `read_variable` reads this process's environment.
 pub(crate) fn variables(read_variable: impl Fn(&str) -> Option<String>) -> Vec<EnvVar> {
-    let differs = read_variable("TERM").is_some_and(|term| {
+    let needs_own_values = read_variable("TERM").is_some_and(|term| {
         KNOWN_TERMS.contains(&term.as_str()) && (term != DEFAULT_TERM || read_variable("COLORTERM").is_none())
     });
-    let names = ["TERM", "COLORTERM"].into_iter().filter(|_| differs);
+    let names = ["TERM", "COLORTERM"].into_iter().filter(|_| needs_own_values);
     names.filter_map(|name| Some(EnvVar { name: name.into(), value: read_variable(name)? })).collect()
 }

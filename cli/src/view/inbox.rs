@@ -16,6 +16,7 @@ use crate::filter::one_line;
 /// The most lines of a question that a list shows. `inbox show` prints all of them.
 const LISTED_LINES_MAX: usize = 20;
 
+/// A question as `-o json` prints it.
 #[derive(Debug, Serialize)]
 struct QuestionJson {
     id: String,
@@ -26,12 +27,15 @@ struct QuestionJson {
     kind: String,
     tool: Option<String>,
     text: String,
+    /// Whether `text` is only the beginning of the question.
     truncated: bool,
     choices: Vec<String>,
     state: String,
+    /// The one of `choices` that was given as the answer.
     choice: Option<String>,
     answer_text: Option<String>,
     answered_by: Option<String>,
+    /// Where the answer was given, such as `cli`, `web` or `terminal`.
     answered_through: Option<String>,
     closed_because: Option<String>,
     asked_at: Option<String>,
@@ -139,13 +143,8 @@ pub(crate) fn list(output: Output, questions: &[Question], more: u32) -> Result<
         }
         Output::Table if questions.is_empty() => super::print_message("nobody waits for an answer"),
         Output::Table => {
-            super::print(
-                &questions
-                    .iter()
-                    .map(|it| question_text(it, LISTED_LINES_MAX))
-                    .collect::<Vec<_>>()
-                    .join("\n"),
-            )?;
+            let texts = questions.iter().map(|question| question_text(question, LISTED_LINES_MAX));
+            super::print(&texts.collect::<Vec<_>>().join("\n"))?;
         }
     }
     if more > 0 {
@@ -172,15 +171,16 @@ pub(crate) fn print_change(output: Output, question: &Question) -> Result<()> {
 ///
 /// # Errors
 /// Fails when stdout is closed.
-pub(crate) fn show(output: Output, found: GetQuestionResponse) -> Result<()> {
-    let mut question = found.question.unwrap_or_default();
-    let is_cut = question.truncated && !found.problem.is_empty();
-    if found.problem.is_empty() {
-        (question.text, question.truncated) = (found.full_text, false);
+pub(crate) fn show(output: Output, response: GetQuestionResponse) -> Result<()> {
+    let mut question = response.question.unwrap_or_default();
+    // The full text comes from the session's host. `problem` says why the host could not be asked.
+    let is_cut = question.truncated && !response.problem.is_empty();
+    if response.problem.is_empty() {
+        (question.text, question.truncated) = (response.full_text, false);
     }
     match output {
         Output::Json => {
-            let input = Some(serde_json::from_str(&found.input_json).unwrap_or_default());
+            let input = Some(serde_json::from_str(&response.input_json).unwrap_or_default());
             json::print(&json::List::new("QuestionList", vec![QuestionJson { input, ..question.into() }]))?;
         }
         Output::Table => {
@@ -188,7 +188,7 @@ pub(crate) fn show(output: Output, found: GetQuestionResponse) -> Result<()> {
         }
     }
     if is_cut {
-        super::print_message(&one_line(&format!("this is only its beginning: {}", found.problem)));
+        super::print_message(&one_line(&format!("this is only its beginning: {}", response.problem)));
     }
     Ok(())
 }
@@ -208,6 +208,7 @@ pub(crate) fn policies(output: Output, policies: &[Policy]) -> Result<()> {
     super::list(output, "PolicyList", items.collect(), || {
         let mut table = Table::new(&["POLICY", "PROJECT", "ANSWER", "TOOL", "BY", "PATTERN"]).wrapping();
         for policy in policies {
+            // A policy applies only while its creator has the role that is needed to answer.
             let by = if policy.active {
                 policy.created_by.clone()
             } else {

@@ -2,9 +2,11 @@
 //! newest state.
 //!
 //! An epoch is one start of a runner. A project may have only so many runners at once; a runner that counts towards that limit is
-//! `admitted` and holds a quota place. A parked session has released its host, and resumes later. Cluster version 6 fixed bugs of the first
-//! release; until an operator raises a cluster to that version, the old behaviour stays, so that old and new nodes apply entries
-//! identically.
+//! `admitted` and holds a quota place. A parked session has released its host, and resumes later. A runner's disconnect policy says whether
+//! it stops when its host loses contact with the cluster, and its hold says after how long.
+//!
+//! Cluster version 6 fixed bugs of the first release. Until an operator raises a cluster to that version, the old behaviour stays, so that
+//! old and new nodes apply entries identically.
 
 use std::collections::BTreeMap;
 
@@ -42,6 +44,7 @@ pub struct Assign {
 impl CommandHandler for Assign {
     const NAME: &'static str = "assign";
     const ALLOWED_SENDERS: Senders = Senders::System;
+    // Nothing is placed while the event log is full of events that have not been exported yet.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
@@ -71,8 +74,8 @@ impl CommandHandler for Assign {
     }
 }
 
-/// Whether all runners in the batch of `first` can start together: quotas and shared resources allow them all, `placements` begins with
-/// one placement for each in the batch's order, and each is admitted and fits on its host.
+/// Whether all runners in the batch of `first` can start together. The quotas and shared resources must allow them all. `placements` must
+/// begin with one placement for each runner, in the batch's order. Each runner must be admitted and fit on its host.
 fn whole_batch_fits(state: &State, first: &RunnerRecord, placements: &[Placement]) -> bool {
     let (need, mut loads, mut placements) = (Need::of(first), BTreeMap::new(), placements.iter());
     if Usage::of(state).excess(&first.project, &first.spec, state.batch_of(first).count()).is_some() {
@@ -86,6 +89,7 @@ fn whole_batch_fits(state: &State, first: &RunnerRecord, placements: &[Placement
             placement.and_then(|placement| state.host(placement.host)).is_some_and(|host| {
                 let load = loads.entry(host.id).or_insert_with(|| state.host_load(host.id));
                 let fits = misfit(host, load, &need).is_none();
+                // Add this runner to the host's load, so that the next one is checked against what is left.
                 load.take(&need);
                 fits
             })
@@ -114,10 +118,10 @@ fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
     if runner.state != RunnerState::Pending {
         return Err(format!("it is {}, not pending", runner.state.as_str()));
     }
-    // A runner without a quota place can start only by taking that of another runner, the lender.
+    // A runner without a quota place can start only by taking the place of another runner, the lender.
     let lender = match runner.admitted {
         true => None,
-        false => Some(lender(state, &runner.project).ok_or(QUOTA_REACHED)?),
+        false => Some(find_lender(state, &runner.project).ok_or(QUOTA_REACHED)?),
     };
     // The runner became pending in this same log entry, so no plan can have seen that yet (rule P2). Placing it now could also reuse the
     // epoch of its previous start, since an epoch is the entry's index.
@@ -156,6 +160,7 @@ fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
         launched_in: Some(epoch.incarnation),
         marks: Marks {
             deadline: (runner.spec.max_runtime_ms > 0).then(|| tx.now().plus(runner.spec.max_runtime_ms)),
+            // The CPU and memory that the quotas allot to a runner that requested none.
             share: quota::share(state, &runner.project, &runner.spec),
             parked: None,
             nominated: None,
@@ -175,12 +180,12 @@ fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
 
 /// Finds a pending runner of the project that can lend its quota place to another, because it cannot start anyway: it fits no host, or
 /// needs more than an entire quota. The lender stays ahead of the other waiting runners, so it gets the next free quota place.
-fn lender(state: &State, project: &ProjectName) -> Option<RunnerRecord> {
+fn find_lender(state: &State, project: &ProjectName) -> Option<RunnerRecord> {
     if !state.is_at(VERSION_6) {
         return None;
     }
-    let queued = |runner: &&RunnerRecord| runner.state == RunnerState::Pending && runner.admitted;
-    let mut queued = state.runners_of(project).filter(queued);
+    let is_queued = |runner: &&RunnerRecord| runner.state == RunnerState::Pending && runner.admitted;
+    let mut queued = state.runners_of(project).filter(is_queued);
     queued
         .find(|runner| {
             // `god` is an operator's reason for exempting the runner from quotas and budgets. An exempt runner never lends.

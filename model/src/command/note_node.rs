@@ -13,6 +13,7 @@ use crate::tx::Tx;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NoteNode {
     pub node: NodeId,
+    /// Determines the kind of the event.
     pub what: NodeNote,
     /// The details, which the event shows after the node's id.
     pub text: String,
@@ -23,7 +24,7 @@ pub struct NoteNode {
 pub enum NodeNote {
     /// Its state differs from the majority's, so it serves nothing.
     Quarantined,
-    /// It copied another node's state.
+    /// It has replaced its own state with a copy of another node's.
     Rebuilt,
     /// Its clock differs from those of the other voters.
     ClockOff,
@@ -31,6 +32,7 @@ pub enum NodeNote {
 
 impl CommandHandler for NoteNode {
     const NAME: &'static str = "note_node";
+    // `is_allowed_for` decides: a node may report only about itself.
     const ALLOWED_SENDERS: Senders = Senders::Custom;
 
     fn is_allowed_for(&self, actor: &Actor) -> bool {
@@ -56,6 +58,7 @@ mod tests {
 
     #[test]
     fn p24_a_node_may_report_only_about_itself() {
+        // `as_node` sends a command as node 1, and `user` sends it as a user.
         let mut lab = Lab::new();
         let note = |node| {
             let text = "its digest differs".into();
@@ -63,8 +66,8 @@ mod tests {
         };
         assert_eq!(lab.as_node(note(2)).unwrap_err().code, Code::NotAllowed);
         assert_eq!(lab.user(note(1)).unwrap_err().code, Code::NotAllowed);
-        let before = lab.state.digest();
+        let digest_before = lab.state.digest();
         lab.as_node(note(1)).unwrap();
-        assert_ne!(lab.state.digest(), before, "the event log is part of the state");
+        assert_ne!(lab.state.digest(), digest_before, "the event log is part of the state");
     }
 }

@@ -2,8 +2,8 @@
 //! from a backup or a forced recovery of a lost quorum; both can lose the newest log entries. The incarnation is a number that each
 //! recovery raises; epochs and event ids are compared by it first.
 //!
-//! An epoch is one start of a runner. A host epoch is the period from a host's admission until it reboots or is fenced. A host has listed
-//! once it has sent the full list of its runners, which it does on connecting.
+//! An epoch is one start of a runner. A host epoch is the period from a host's admission until it reboots or is fenced, which means that
+//! the leader declares its runners dead. A host sends the full list of its runners when it connects; until then it is `unlisted`.
 
 use std::sync::Arc;
 
@@ -23,8 +23,9 @@ use crate::tx::Tx;
 /// Raises the incarnation, so that all later epochs and event ids sort after the earlier ones.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaiseIncarnation {
-    /// At least the current incarnation plus 1.
+    /// The new incarnation. It must be above the current one.
     pub n: u64,
+    /// Random bytes that tell two recoveries with the same `n` apart.
     pub nonce: [u8; 16],
     /// The reason that the event shows.
     pub reason: String,
@@ -69,8 +70,8 @@ pub(crate) fn revoke_unused_tokens(tx: &mut Tx<'_>) {
     }
 }
 
-/// Queues the runners again that were placed but not yet reported running. The lost entries may have placed them elsewhere, and a host that
-/// has one will list it (rule P30).
+/// Puts runners back in the queue if they were placed but not yet reported running. The lost entries may have placed them elsewhere. A
+/// host that has one of them will report it in its list (rule P30).
 fn requeue_starting_runners(tx: &mut Tx<'_>) {
     let is_starting =
         |runner: &&RunnerRecord| runner.state == RunnerState::Starting && runner.want == Want::Run;
@@ -82,14 +83,15 @@ fn requeue_starting_runners(tx: &mut Tx<'_>) {
     }
 }
 
-/// Ends every host epoch, so that each host must list again. What the hosts run may differ from what is recorded here (rule P30).
+/// Ends every host epoch, so that each host must send its list again. What the hosts run may differ from what is recorded here (rule P30).
 fn end_host_epochs(tx: &mut Tx<'_>) {
-    let present = |host: &&HostRecord| host.state != HostState::Removed;
-    let hosts: Vec<_> = tx.state().hosts().filter(present).cloned().collect();
+    let is_member = |host: &&HostRecord| host.state != HostState::Removed;
+    let hosts: Vec<_> = tx.state().hosts().filter(is_member).cloned().collect();
     for host in hosts {
+        // `fenced` records the host epoch that ended last.
         let fenced = host.host_epoch.or(host.fenced);
         let host = HostRecord { host_epoch: None, fenced, unlisted: true, unknown_runners: 0, ..host };
-        // A host that has never connected is marked too, since it may have connected in the lost entries.
+        // A host that has never connected (`Joined`) is `unlisted` too, since it may have connected in the lost entries.
         if host.state == HostState::Joined { tx.put_host(host) } else { mark_unreachable(tx, host) }
     }
 }

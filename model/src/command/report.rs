@@ -1,12 +1,12 @@
 //! The replicated command `Report` applies a host's observations of its runners: starts, pauses and ends.
 //!
-//! An epoch is one start of a runner. A host epoch is the period from a host's admission until it reboots or is fenced. A fence is the
-//! leader's declaration that runners on a silent host are dead, so that they may start elsewhere; it is said to cover those runners. A shim
-//! is the process on a host that supervises one runner and kills it at its deadline. A runner is lost while the cluster cannot tell whether
-//! it runs. An ended runner is settled once it is proven that none of its processes is left. A new boot id may come from a clone of the
-//! machine, so a runner of an earlier boot counts as ended only once that boot has stayed silent. Cluster version 6 fixed bugs of the first
-//! release; until an operator raises a cluster to that version, the old behaviour stays, so that old and new nodes apply entries
-//! identically.
+//! An *epoch* is one start of a runner. A *shim* is the process on a host that supervises one runner. A runner is *lost* while the cluster
+//! cannot tell whether it runs. An ended runner is *settled* once it is proven that none of its processes is left. The leader *fences* a
+//! silent host by declaring its runners dead, so that they may start elsewhere. A *host epoch* lasts from a host's admission until it
+//! reboots or is fenced. What looks like a reboot may be a clone of the machine, so a runner of an earlier boot is marked (`marks.boot`),
+//! and counts as ended only once that boot has stayed silent.
+//!
+//! Cluster version 6 fixed bugs of the first release. Below it the old behaviour stays, so that old and new nodes apply entries alike.
 
 use std::sync::Arc;
 
@@ -43,6 +43,7 @@ pub struct Observation {
     pub exit: Option<Exit>,
     pub reason: String,
     pub started_at: Option<Millis>,
+    /// The mechanism by which the host kills the runner's whole process tree. It is unrelated to the leader's fencing of a host.
     pub fence: Fence,
 }
 
@@ -51,6 +52,7 @@ pub struct Observation {
 pub struct Report {
     pub host: HostId,
     pub host_epoch: Epoch,
+    /// The number that the agent gave the connection on which it sent the report.
     pub connection: u64,
     pub observations: Vec<Observation>,
 }
@@ -168,8 +170,8 @@ fn mark_found(
     runner: RunnerRecord,
     observation: &Observation,
 ) -> RunnerRecord {
-    let silent = tx.state().host(host).is_some_and(|host| host.state == HostState::Unreachable);
-    if silent && tx.state().is_at(VERSION_6) {
+    let is_unreachable = tx.state().host(host).is_some_and(|host| host.state == HostState::Unreachable);
+    if is_unreachable && tx.state().is_at(VERSION_6) {
         // A runner that waits for the silence of an earlier boot keeps waiting.
         let lost = runner.lost.filter(|lost| *lost == Lost::HostRebooted).or(Some(Lost::HostUnreachable));
         let runner = RunnerRecord { lost, ..runner };
@@ -177,8 +179,8 @@ fn mark_found(
         return runner;
     }
     // A running process shows that the boot that the runner ran under is still alive (rule P8).
-    let lives = observation.rev > 0 && !observation.state.is_ended();
-    let boot = runner.marks.boot.filter(|_| !lives);
+    let has_process = observation.rev > 0 && !observation.state.is_ended();
+    let boot = runner.marks.boot.filter(|_| !has_process);
     let found = RunnerRecord { marks: Marks { boot, ..runner.marks }, ..runner };
     clear_lost(tx, found.clone());
     let found = RunnerRecord { lost: None, ..found };
@@ -190,8 +192,8 @@ fn mark_found(
 
 /// Whether the reported end says no more than that the host has rebooted, which does not prove that the runner has ended (rule P8).
 fn claims_reboot(tx: &Tx<'_>, host: HostId, runner: &RunnerRecord, observation: &Observation) -> bool {
-    let exit = observation.exit.as_ref().map(|exit| exit.reason.as_str());
-    let has_reason = |word: &str| observation.reason == word || exit == Some(word);
+    let exit_reason = observation.exit.as_ref().map(|exit| exit.reason.as_str());
+    let has_reason = |word: &str| observation.reason == word || exit_reason == Some(word);
     if tx.state().is_at(VERSION_6) {
         return runner.marks.boot.is_some()
             && [HOST_REBOOTED, NOT_WANTED, SHIM_LOST].into_iter().any(has_reason);
@@ -213,10 +215,10 @@ fn settle(tx: &mut Tx<'_>, runner: RunnerRecord, observation: &Observation) {
     if runner.settled || !observation.state.is_ended() || observation.rev < runner.rev {
         return;
     }
-    let clean = observation.exit.as_ref().is_none_or(|exit| exit.leftovers.is_empty());
+    let no_leftovers = observation.exit.as_ref().is_none_or(|exit| exit.leftovers.is_empty());
     let exit = observation.exit.as_ref().map(|exit| Arc::new(bounded_exit(exit)));
     let exit = exit.or_else(|| runner.exit.clone());
-    if clean {
+    if no_leftovers {
         let runner = RunnerRecord { exit, rev: observation.rev, ..runner };
         if tx.state().is_at(VERSION_6) {
             lifecycle::settle(tx, runner);
@@ -231,13 +233,14 @@ fn settle(tx: &mut Tx<'_>, runner: RunnerRecord, observation: &Observation) {
 /// Handles a late report of how an epoch really ended. The cluster had assumed that the runner died with its host, and has queued it again.
 /// If the real end would not restart it, that end replaces the assumption, unless the runner has been placed since.
 fn correct_assumed_end(tx: &mut Tx<'_>, host: HostId, runner: RunnerRecord, observation: &Observation) {
-    let waits = runner.state == RunnerState::Pending
+    let is_requeued = runner.state == RunnerState::Pending
         && runner.retry.as_ref().is_some_and(|r| r.involuntary_restarts > 0);
     let is_assumed_end = |last: &&LastStart| {
         let assumed = [HOST_FENCED, HOST_REBOOTED, DECLARED_DEAD].contains(&last.exit.reason.as_str());
         assumed && last.host == host && last.epoch == observation.epoch
     };
-    let Some(last) = runner.earlier.last().filter(|_| waits).filter(is_assumed_end).cloned() else { return };
+    let last_start = runner.earlier.last().filter(|_| is_requeued);
+    let Some(last) = last_start.filter(is_assumed_end).cloned() else { return };
     let mut earlier = runner.earlier.clone();
     earlier.pop();
     let started_at = observation.started_at;
@@ -255,11 +258,11 @@ fn correct_assumed_end(tx: &mut Tx<'_>, host: HostId, runner: RunnerRecord, obse
         earlier,
         ..runner
     };
-    let how = end_of(observation);
-    let clean = how.exit.as_ref().is_none_or(|exit| exit.leftovers.is_empty());
-    let continues = matches!(end::decide(&before_end, &how, tx.now()), Next::Again { .. });
-    if !(continues && clean) {
-        end_epoch(tx, before_end, how);
+    let reported_end = end_of(observation);
+    let no_leftovers = reported_end.exit.as_ref().is_none_or(|exit| exit.leftovers.is_empty());
+    let would_restart = matches!(end::decide(&before_end, &reported_end, tx.now()), Next::Again { .. });
+    if !(would_restart && no_leftovers) {
+        end_epoch(tx, before_end, reported_end);
     }
 }
 
@@ -273,6 +276,7 @@ fn end_of(observation: &Observation) -> End {
     End { state: observation.state, exit, reason, settled: true }
 }
 
+/// Applies a newer observation to a live runner, unless the change of state is not allowed.
 fn advance(tx: &mut Tx<'_>, mut runner: RunnerRecord, observation: &Observation) {
     let (from, to) = (runner.state, observation.state);
     if from != to && !from.may_become(to) {
@@ -291,27 +295,27 @@ fn advance(tx: &mut Tx<'_>, mut runner: RunnerRecord, observation: &Observation)
         .map(|at| if is_version_6 { clamp_start_time(at, &runner, tx.now()) } else { at });
     runner.started_at = started_at.or(runner.started_at);
     // Reports are coalesced: a short run is first reported at its end, but it did start.
-    let began = from == RunnerState::Starting && to != from && runner.started_at.is_some();
-    if began {
+    let has_just_started = from == RunnerState::Starting && to != from && runner.started_at.is_some();
+    if has_just_started {
         tx.runner_event(EventKind::RunnerStarted, &runner, "");
     }
     if to.is_ended() {
-        let how = end_of(observation);
-        if began && is_version_6 {
-            // Only its end was reported, but it did run. That matters because a `keep` runner (one that is never replaced) is restarted if
-            // it never ran.
+        let reported_end = end_of(observation);
+        if has_just_started && is_version_6 {
+            // Only its end was reported, but it did run. That matters for a runner with the disconnect policy `keep`: it is normally never
+            // replaced, but it is restarted if it never ran.
             runner.state = RunnerState::Running;
         }
         return if is_version_6 {
-            end_epoch(tx, runner, how)
+            end_epoch(tx, runner, reported_end)
         } else {
-            version_5::end_as_reported(tx, runner, how)
+            version_5::end_as_reported(tx, runner, reported_end)
         };
     }
     runner.state = to;
     runner.reason = truncate_text(&observation.reason);
     let kind = match (from, to) {
-        (RunnerState::Starting, RunnerState::Running | RunnerState::Paused) if !began => {
+        (RunnerState::Starting, RunnerState::Running | RunnerState::Paused) if !has_just_started => {
             Some(EventKind::RunnerStarted)
         }
         (RunnerState::Running, RunnerState::Paused) => Some(EventKind::RunnerPaused),

@@ -1,6 +1,8 @@
-//! The replicated command `RevokeBearer`, behind `stratavore token revoke` for an API token and `stratavore users devices --remove`. A
-//! bearer is a secret that replaces a client certificate: an API token, the cookie of an admitted browser (a device), or a one-time link
-//! that admits a device.
+//! The replicated command `RevokeBearer`. It is sent by `stratavore token revoke` for an API token, and by
+//! `stratavore users devices --remove`.
+//!
+//! A bearer is a secret that is used instead of a client certificate. It is an API token, the cookie of a browser, or a one-time link that
+//! gives a browser such a cookie. A browser with a cookie is called a device. Bearers are stored in the same table as public keys.
 
 use std::sync::Arc;
 
@@ -16,9 +18,10 @@ use crate::reply::{Code, Rejected};
 use crate::row::Row;
 use crate::tx::Tx;
 
-/// Ends an API token, a device or a link.
+/// Revokes an API token, a device or a link.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RevokeBearer {
+    /// The hash under which the secret is registered.
     pub key: SpkiHash,
 }
 
@@ -42,6 +45,7 @@ impl CommandHandler for RevokeBearer {
             let next = "list them with `stratavore token list` or `stratavore users devices`";
             return Err(Rejected::new(Code::TokenUnknown, format!("there is no token or device {id}"), next));
         };
+        // Revoking a second time succeeds, and replies with the same id.
         if key.removed {
             return Ok(Success::token(id));
         }
@@ -61,8 +65,8 @@ impl CommandHandler for RevokeBearer {
 
 /// Revokes the API tokens that `admin` has created.
 pub(super) fn revoke_made_by(tx: &mut Tx<'_>, admin: &Actor) -> Result<(), Rejected> {
-    let made = bearer::all(tx.state(), BearerKind::Token)
-        .filter(|(key, made)| !key.removed && made.created_by == *admin);
-    let made: Vec<_> = made.map(|(key, _)| RevokeBearer { key: key.spki }).collect();
-    made.iter().try_for_each(|revoke| revoke.apply(tx).map(drop))
+    let tokens = bearer::all(tx.state(), BearerKind::Token)
+        .filter(|(key, token)| !key.removed && token.created_by == *admin);
+    let revocations: Vec<_> = tokens.map(|(key, _)| RevokeBearer { key: key.spki }).collect();
+    revocations.iter().try_for_each(|revoke| revoke.apply(tx).map(drop))
 }

@@ -17,8 +17,10 @@ use crate::tx::Tx;
 pub struct SetNodeAddress {
     pub node: NodeId,
     pub addresses: NodeAddresses,
+    /// The release of the node's program.
     pub version: String,
-    /// The newest cluster version that the node's program can apply (rule P22 in docs/protocol.md).
+    /// The newest cluster version that the node's program supports. The cluster version determines how log entries are applied (rule P22
+    /// in docs/protocol.md).
     pub max_version: u32,
 }
 
@@ -50,14 +52,14 @@ impl SetNodeAddress {
     /// Refuses a loopback address if another node has a remote one. Nodes may move from loopback to remote addresses one at a time, but not
     /// back (rule P21).
     fn check_reach(&self, tx: &Tx<'_>) -> Result<(), Rejected> {
-        let other = other_reach(tx, Reach::Loopback, Some(self.node));
-        let Some(other) = other.filter(|_| Reach::of(&self.addresses) == Reach::Loopback) else {
+        let remote_node = other_reach(tx, Reach::Loopback, Some(self.node));
+        let Some(other) = remote_node.filter(|_| Reach::of(&self.addresses) == Reach::Loopback) else {
             return Ok(());
         };
         let (raft, there) = (&self.addresses.raft, &other.addresses.raft);
         let message = format!("{raft} is loopback, and node {} at {there} could not dial it", other.id);
-        let next = "start the node with `--advertise HOST`, a name or address that the others reach";
-        Err(Rejected::new(Code::LoopbackAddress, message, next).field("addresses"))
+        let next_step = "start the node with `--advertise HOST`, a name or address that the others reach";
+        Err(Rejected::new(Code::LoopbackAddress, message, next_step).field("addresses"))
     }
 }
 
@@ -74,12 +76,12 @@ impl Reach {
     pub(super) fn of(addresses: &NodeAddresses) -> Self {
         let host = addresses.raft.rsplit_once(':').map_or(addresses.raft.as_str(), |(host, _)| host);
         let host = host.trim_start_matches('[').trim_end_matches(']');
-        let here = match host.parse::<IpAddr>() {
+        let is_local = match host.parse::<IpAddr>() {
             // Connecting to an unspecified address, such as 0.0.0.0, reaches the caller's own machine.
             Ok(ip) => ip.is_loopback() || ip.is_unspecified(),
             Err(_) => host.is_empty() || host.eq_ignore_ascii_case("localhost"),
         };
-        if here { Self::Loopback } else { Self::Remote }
+        if is_local { Self::Loopback } else { Self::Remote }
     }
 }
 
@@ -112,6 +114,7 @@ mod tests {
 
     #[test]
     fn a_node_may_change_only_its_own_address() {
+        // `as_node` sends a command as node 1, and `user` sends it as a user.
         let mut lab = Lab::new();
         let addresses = NodeAddresses { grpc: "10.0.0.1:50051".into(), ..NodeAddresses::default() };
         let set = |node| {

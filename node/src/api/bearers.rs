@@ -19,16 +19,18 @@ use crate::identity::admission::Peer;
 /// A caller that has presented a valid secret.
 #[derive(Debug, Clone)]
 pub(crate) struct Holder {
+    /// Who the caller is. Its `spki`, normally the hash of a public key, is the hash under which the secret is registered.
     pub(crate) peer: Peer,
     pub(crate) expires_at: Millis,
 }
 
+/// The hash under which the secret is registered.
 fn key_of(secret: &str) -> SpkiHash {
     bearer::key_of(&Sha256::digest(secret).into())
 }
 
 fn token_info(state: &State, key: &KeyRecord, bearer: &Bearer, now: Millis) -> v1::TokenInfo {
-    let shown = match key.valid_bearer(now) {
+    let status = match key.valid_bearer(now) {
         Some(_) => "active",
         None if key.removed => "revoked",
         None => "expired",
@@ -38,7 +40,7 @@ fn token_info(state: &State, key: &KeyRecord, bearer: &Bearer, now: Millis) -> v
         role: v1::Role::Api.into(),
         created_at_unix_ms: id::millis(key.registered_at),
         expires_at_unix_ms: id::millis(bearer.expires_at),
-        state: shown.to_owned(),
+        state: status.to_owned(),
         created_by: bearer.created_by.to_string(),
         used_by: key.identity.to_string(),
         labels: Default::default(),
@@ -51,13 +53,14 @@ fn token_info_by_key(state: &State, key: &SpkiHash) -> Option<v1::TokenInfo> {
     Some(token_info(state, key, key.bearer.as_ref()?, state.now()))
 }
 
-/// Lists the API tokens, including those that expired less than a day ago.
+/// Lists the API tokens, except those that expired a day ago or more.
 pub(super) fn tokens(state: &State, now: Millis) -> impl Iterator<Item = v1::TokenInfo> {
     let recent =
         bearer::all(state, BearerKind::Token).filter(move |(_, token)| now < token.expires_at.plus(DAY_MS));
     recent.map(move |(key, token)| token_info(state, key, token, now))
 }
 
+/// Describes a device, or a link that will admit one. Returns `None` unless `key` is a user's bearer secret.
 fn device(key: &KeyRecord) -> Option<v1::Device> {
     let (Actor::User(person), Some(bearer)) = (&key.identity, &key.bearer) else { return None };
     Some(v1::Device {
@@ -72,6 +75,7 @@ fn device(key: &KeyRecord) -> Option<v1::Device> {
 
 /// Returns the devices and unused links that the caller may see and remove: their own, or everybody's for an admin.
 fn devices_for<'a>(state: &'a State, who: &'a Authorized<AnyUser>) -> impl Iterator<Item = &'a KeyRecord> {
+    // `None` asks for the role in the whole cluster, not in one project.
     let is_admin = who.roles(state).has(UserRole::Admin, None);
     // Leave out used links. Removing one would appear to succeed, while the device that it admitted would keep its access.
     let links = bearer::all(state, BearerKind::Link).filter(|(key, _)| !key.removed);
@@ -88,7 +92,7 @@ impl Api {
         self.check_not_quarantined()?;
         let spki = key_of(secret);
         if self.raft.read(|state| state.key(&spki).is_none()) {
-            // The secret may have been created through another node a moment ago.
+            // The secret may have been created through another node a moment ago, so wait until this node has caught up.
             self.prepare_read(None).await?;
         }
         Ok(self.raft.read(|state| {
@@ -149,7 +153,8 @@ impl Api {
         request: &v1::RevokeTokenRequest,
     ) -> Result<Option<v1::TokenInfo>, ApiError> {
         let id = id::parse("token_id", &request.token_id)?;
-        if self.raft.read(|state| state.token(id).is_some()) {
+        let is_join_token = self.raft.read(|state| state.token(id).is_some());
+        if is_join_token {
             return Ok(None);
         }
         self.prepare_read(None).await?;
@@ -176,6 +181,7 @@ impl Api {
             let next = "set web.listen and web.url in a node's configuration and restart it (docs/web.md)";
             return Err(Rejected::new(Code::WebOff, "this node knows no address for telephones", next).into());
         };
+        // Without roles, the command creates a link. `ttl_ms` applies only to tokens.
         let command = CreateBearer { key, roles: None, ttl_ms: 0, name: request.name };
         let respond =
             |state: &State, _: &_| Some(v1::CreateDeviceLinkResponse { link: device(state.key(&key)?), url });

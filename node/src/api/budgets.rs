@@ -1,6 +1,8 @@
 //! `BudgetService`: budgets, the bill, model prices, and the rate limits of model providers. A budget limits the tokens or dollars that
 //! are spent in a period within a scope, such as `global`, `project:NAME`, `user:NAME` or `session:NAME`. A meter records what one start
 //! of a session has spent, and holds its grants: the parts of budgets that its host may spend without asking.
+//!
+//! `prepare_read` waits until this node is up to date. `if_finalized` refuses a command while the cluster version is too old for it.
 
 use std::collections::BTreeMap;
 
@@ -27,10 +29,12 @@ impl Api {
         let action = parse_choice("action", &request.action, Action::parse)?;
         let scopes = self.raft.read(|state| scopes(state, &request.scope))?;
         let (scope, now) = (&scopes[0], self.raft.read(|state| self.time(state)));
+        // The default time zone is that of the budget that is being replaced, else the project's, else that of another budget in this
+        // scope or a wider one, else UTC.
         let time_zone = Some(request.time_zone).filter(|zone| !zone.is_empty()).unwrap_or_else(|| {
             self.raft.read(|state| {
-                let mut same_kind =
-                    spending::budgets(state, Some(scope)).filter(|it| (it.period, it.unit) == (period, unit));
+                let mut same_kind = spending::budgets(state, Some(scope))
+                    .filter(|budget| (budget.period, budget.unit) == (period, unit));
                 let project = spending::project_of(state, scope).and_then(|name| state.project(&name));
                 let of_project = project.map(|project| &project.time_zone).filter(|zone| !zone.is_empty());
                 let of_others = || budgets(state, &scopes).first().map(|budget| &budget.time_zone);
@@ -80,6 +84,7 @@ impl Api {
         self.raft.read(|state| {
             let scopes = scopes(state, &request.scope)?;
             require_visible(&who, state, &scopes[0])?;
+            // `explain` also asks for the budgets of the wider scopes, and for the sessions that use the budgets.
             let mut found: Vec<_> = match (request.scope.is_empty(), request.explain) {
                 (true, _) => spending::budgets(state, None).collect(),
                 (false, true) => budgets(state, &scopes),
@@ -129,6 +134,7 @@ impl Api {
         Ok(prices::parse(&self.raft.read(prices::text))?)
     }
 
+    /// Lists the accounts at model providers, each with its rate limits and the sessions that use it.
     pub(crate) async fn list_limits(
         &self,
         who: Authorized<Read>,
@@ -162,6 +168,7 @@ fn require_visible(who: &Authorized<Read>, state: &State, scope: &str) -> Result
     who.require(state, spending::project_of(state, scope).as_ref())
 }
 
+/// Parses the request field `field`. An empty text gives `None`.
 fn parse_choice<T>(field: &str, text: &str, parse: fn(&str) -> Option<T>) -> Result<Option<T>, Rejected> {
     let unknown = || {
         Rejected::bad_argument(field, format!("a budget has no such {field}"), "stratavore help budget set")
@@ -179,6 +186,8 @@ fn scopes(state: &State, text: &str) -> Result<Vec<String>, Rejected> {
             let person = session.owner(state).map_or(&session.created_by, |owner| &owner.created_by);
             let [global, project, person, own] =
                 spending::scopes(session.project.as_str(), person, session.id);
+            // A `file:` scope holds the budget that the project's settings file sets. The inherited scopes are those of the session's
+            // ancestors.
             let file = session.spec.has_file_budget().then(|| quota::file_scope(session.project.as_str()));
             Ok([own, project, person, global]
                 .into_iter()
@@ -218,8 +227,10 @@ fn budget_user(
     scope: &str,
 ) -> Option<v1::BudgetUser> {
     let largest_grant = |unit| {
+        // `opened` identifies a period of the budget. A grant from an earlier period is invalid.
         let is_current = |grant: &&spending::Grant| {
-            budgets.get(&grant.budget).is_some_and(|it| it.unit == unit && it.opened == grant.opened)
+            let budget = budgets.get(&grant.budget);
+            budget.is_some_and(|budget| budget.unit == unit && budget.opened == grant.opened)
         };
         meter.grants.iter().filter(is_current).map(|grant| grant.left).max().unwrap_or(0)
     };

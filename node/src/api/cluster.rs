@@ -1,5 +1,8 @@
 //! `ClusterService`: the cluster's status, backups, membership, leadership, version and clock. The status is available even without a
 //! quorum, and is then marked as stale.
+//!
+//! An `Authorized<P>` argument proves that the caller has the permission `P`. `mutate` proposes a command, waits until it is applied, and
+//! builds the response with the given closure.
 
 use std::collections::BTreeMap;
 
@@ -60,18 +63,22 @@ impl Api {
             return Ok(self.status_for_peer());
         }
         let stale_wanted = request.read.is_some_and(|read| read.stale);
-        let seen = self.stale_read_info();
+        let info_before = self.stale_read_info();
+        // `linearize` has a quorum confirm that this node is up to date. `survey` asks every other node for its status.
         let confirmed = tokio::time::timeout(STATUS_READ_TIMEOUT, self.raft.linearize());
         let (confirmed, survey) = tokio::join!(confirmed, self.survey());
         let quorum = matches!(confirmed, Ok(Ok(_)));
         let info = match confirmed {
-            Ok(Ok(applied_index)) if !stale_wanted => v1::ReadInfo { applied_index, stale: false, ..seen },
+            Ok(Ok(applied_index)) if !stale_wanted => {
+                v1::ReadInfo { applied_index, stale: false, ..info_before }
+            }
             _ => self.stale_read_info(),
         };
         let local = self.local_status();
         let (digest_index, digest) = self.raft.digest();
         let since_quorum = self.raft.confirmed().map(|at| at.elapsed());
         let mut response = self.raft.read(|state| GetStatusResponse {
+            // Without a quorum no lease is renewed. This is how soon the first runner may then stop itself.
             self_stop_ms: if quorum { None } else { self_stop_ms(state, since_quorum) },
             ..self.cluster_status(state, &local, &survey)
         });
@@ -106,6 +113,7 @@ impl Api {
             let to_proto = |record| self.node_status(record, &local, &Survey::default());
             // A node id that was reserved for the restore of a backup has no record.
             let reserved = || v1::Node { id: node.0, ..Default::default() };
+            // If a removed node knows the key of the certificate authority (CA), the cluster changes to a new CA.
             let changes_ca = state.cluster().is_some_and(|cluster| cluster.ca_lost_at != 0);
             Some(RemoveNodeResponse {
                 node: Some(state.node(node).map_or_else(reserved, to_proto)),
@@ -115,6 +123,7 @@ impl Api {
         self.mutate(&who, &request.request_id, Ok(Command::RemoveNode(RemoveNode { node })), respond).await
     }
 
+    /// Transfers the leadership. It can be called on any node.
     pub(crate) async fn transfer_leader(
         &self,
         _: Authorized<Administer>,
@@ -124,6 +133,7 @@ impl Api {
         Ok(TransferLeaderResponse { leader })
     }
 
+    /// Transfers this node's leadership at the request of another node.
     pub(crate) async fn hand_over(
         &self,
         _: Authorized<Peer>,
@@ -133,6 +143,7 @@ impl Api {
         Ok(HandOverResponse { leader })
     }
 
+    /// Raises the cluster version, which turns on the behaviour of newer releases. Version 0 means the newest.
     pub(crate) async fn finalize(
         &self,
         who: Authorized<Administer>,
@@ -146,6 +157,7 @@ impl Api {
         self.mutate(&who, &request_id, Ok(Command::Finalize(Finalize { version })), respond).await
     }
 
+    /// Announces maintenance, during which runners may keep running for longer without contact with the cluster.
     pub(crate) async fn set_maintenance(
         &self,
         who: Authorized<Maintain>,
@@ -159,6 +171,8 @@ impl Api {
         self.mutate(&who, &request_id, Ok(command), respond).await
     }
 
+    /// Sets the cluster's time back after a wrong clock has moved it ahead. Entries that were already stamped with the wrong time can
+    /// move it ahead again, so the reset is checked and repeated a few times.
     pub(crate) async fn reset_clock(
         &self,
         who: Authorized<Administer>,
@@ -180,11 +194,12 @@ impl Api {
 /// Returns when the announced maintenance ends, or 0 if there is none at `now`.
 fn maintenance_until(state: &State, now: Millis) -> i64 {
     let maintenance = state.cluster().and_then(|cluster| cluster.maintenance);
-    let on = maintenance.filter(|maintenance| now < maintenance.until);
-    on.map_or(0, |maintenance| id::millis(maintenance.until))
+    let ongoing = maintenance.filter(|maintenance| now < maintenance.until);
+    ongoing.map_or(0, |maintenance| id::millis(maintenance.until))
 }
 
 impl Api {
+    /// Makes one attempt to reset the cluster's time. `attempt` counts from 0.
     async fn lower_clock(
         &self,
         who: &Authorized<Administer>,
@@ -267,10 +282,10 @@ impl Api {
     }
 
     fn node_status(&self, node: &NodeRecord, local: &survey::LocalStatus, survey: &Survey) -> v1::Node {
-        let known = (node.id == self.node).then(|| local.clone());
+        let own_status = (node.id == self.node).then(|| local.clone());
         survey::node_to_proto(
             node,
-            known,
+            own_status,
             survey.node(node.id),
             local.raft_metrics.leader,
             &self.raft.membership(),
@@ -283,11 +298,11 @@ impl Api {
         let mut alarms = raft_alarms(raft_metrics, quorum);
         alarms.extend(self.quarantine.dispute());
         alarms.extend(nodes.iter().flat_map(node_alarms));
-        let full = self.hub.full_disks();
+        let full_hosts = self.hub.full_disks();
         alarms.extend(self.raft.read(|state| {
             let name = |id: &HostId| state.host(*id).map(|host| host.name.to_string());
             let alarm = |name| format!("host {name}: its disk is full, new runners wait there");
-            let mut found: Vec<_> = full.iter().filter_map(name).map(alarm).collect();
+            let mut found: Vec<_> = full_hosts.iter().filter_map(name).map(alarm).collect();
             found.extend(recovery_alarm(state));
             found.extend(backlog_alarm(state));
             found

@@ -6,10 +6,10 @@ use stratavore_proto::v1;
 
 use crate::convert::id;
 
-/// Converts a user, leaving out roles in projects that a caller with the roles `caller` may not see.
-pub(crate) fn to_proto(record: &UserRecord, caller: &Roles) -> v1::User {
+/// Converts a user for a caller who has `caller_roles`. The user's roles in projects that the caller may not see are left out.
+pub(crate) fn to_proto(record: &UserRecord, caller_roles: &Roles) -> v1::User {
     let mut roles = record.roles().clone();
-    roles.projects.retain(|project, _| caller.has(UserRole::Viewer, Some(project)));
+    roles.projects.retain(|project, _| caller_roles.has(UserRole::Viewer, Some(project)));
     v1::User {
         name: record.name.to_string(),
         roles: Some(roles_to_proto(&roles)),
@@ -28,6 +28,7 @@ pub(crate) fn roles_to_proto(roles: &Roles) -> v1::Roles {
     }
 }
 
+/// Parses the roles in a message. An empty `global` means that the user has no role for the whole cluster.
 pub(crate) fn roles_of(message: &v1::Roles) -> Result<Roles, Rejected> {
     let projects =
         message.projects.iter().map(|(project, role)| Ok((id::parse("project", project)?, role_of(role)?)));
@@ -37,6 +38,7 @@ pub(crate) fn roles_of(message: &v1::Roles) -> Result<Roles, Rejected> {
     })
 }
 
+/// Parses the name of a role.
 pub(crate) fn role_of(word: &str) -> Result<UserRole, Rejected> {
     let unknown =
         || Rejected::bad_argument("role", "that is no role", "choose viewer, developer, operator or admin");

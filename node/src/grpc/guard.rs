@@ -54,6 +54,7 @@ where
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        // `may_probe` is the weakest permission. A host lacks even that.
         if let Err(error) = caller(request.extensions()).and_then(Peer::may_probe) {
             return Box::pin(std::future::ready(Ok(Status::from(error).into_http())));
         }
@@ -61,19 +62,20 @@ where
         let response = self.inner.call(request);
         Box::pin(async move {
             let response = response.await?;
-            Ok(if is_unknown(&response) { no_method(uri.path()).into_http() } else { response })
+            let is_unknown = is_unknown_method(&response);
+            Ok(if is_unknown { no_method_status(uri.path()).into_http() } else { response })
         })
     }
 }
 
 /// Whether this is tonic's response for an unknown method, which has a code but no message. The API's own errors always have a message.
-fn is_unknown(response: &http::Response<Body>) -> bool {
+fn is_unknown_method(response: &http::Response<Body>) -> bool {
     let header = |name: &str| response.headers().get(name);
     let code = header("grpc-status").and_then(|code| code.to_str().ok()?.parse().ok());
     code.is_some_and(|code| Code::from_i32(code) == Code::Unimplemented) && header("grpc-message").is_none()
 }
 
-fn no_method(path: &str) -> Status {
+fn no_method_status(path: &str) -> Status {
     ApiError::NoMethod(format!("{} is not a method of this node", path.escape_debug())).into()
 }
 

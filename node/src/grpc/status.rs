@@ -12,8 +12,9 @@ use crate::api::error::{ApiError, Kind, Refusal};
 /// The `ErrorInfo.domain` of all errors of this project.
 const DOMAIN: &str = "stratavore";
 
-/// Keys in `ErrorInfo.metadata`.
+/// The key in `ErrorInfo.metadata` for the suggested next step.
 const NEXT_STEP: &str = "next_step";
+/// The key in `ErrorInfo.metadata` for the name of the request field that is wrong.
 const FIELD: &str = "field";
 
 /// The length limit for each text. A status travels in HTTP/2 headers, which are limited to 16 KiB, and would be lost entirely if it were
@@ -40,10 +41,11 @@ const CODES: [(Kind, Code); 13] = [
 impl From<ApiError> for Status {
     fn from(error: ApiError) -> Self {
         let Refusal { kind, reason, message, next, field, cluster_time } = error.into();
-        let code = CODES.iter().find(|(of, _)| *of == kind).map_or(Code::Unknown, |(_, code)| *code);
+        let code = CODES.iter().find(|(known, _)| *known == kind).map_or(Code::Unknown, |(_, code)| *code);
         let mut metadata = HashMap::new();
         metadata.insert(NEXT_STEP.to_owned(), clipped(&next));
         metadata.insert(FIELD.to_owned(), field);
+        // A request id contains a time. With the cluster's time, a client whose clock is wrong can make a valid one.
         if let Some(now) = cluster_time {
             metadata.insert(stratavore_proto::CLUSTER_TIME.to_owned(), now.0.to_string());
         }
@@ -61,14 +63,14 @@ pub(crate) fn relayed(status: Status) -> ApiError {
     let (reason, mut metadata) = info.map_or_else(Default::default, |info| (info.reason, info.metadata));
     let kind =
         CODES.iter().find(|(_, code)| *code == status.code()).map_or(Kind::Unavailable, |(kind, _)| *kind);
-    let now = metadata.get(stratavore_proto::CLUSTER_TIME).and_then(|ms| ms.parse().ok());
+    let cluster_ms = metadata.get(stratavore_proto::CLUSTER_TIME).and_then(|ms| ms.parse().ok());
     ApiError::Relayed(Box::new(Refusal {
         kind,
         reason: reason.into(),
         message: status.message().to_owned(),
         next: metadata.remove(NEXT_STEP).unwrap_or_default(),
         field: metadata.remove(FIELD).unwrap_or_default(),
-        cluster_time: now.map(Millis),
+        cluster_time: cluster_ms.map(Millis),
     }))
 }
 
@@ -101,8 +103,8 @@ mod tests {
             assert_eq!(status.message(), "what happened");
             assert_ne!(status.code(), Code::Unknown);
             let again = Status::from(relayed(status.clone()));
-            let known = again.get_details_error_info().unwrap();
-            assert_eq!((known.reason, known.metadata), (info.reason, info.metadata));
+            let relayed_info = again.get_details_error_info().unwrap();
+            assert_eq!((relayed_info.reason, relayed_info.metadata), (info.reason, info.metadata));
             assert_eq!((again.code(), again.message()), (status.code(), status.message()));
         }
     }

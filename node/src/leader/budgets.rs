@@ -1,5 +1,5 @@
 //! The leader's loop for budgets, which limit spending per day, week or month. It starts a budget's next
-//! period when the current one ends, and deletes old spending records so that their table stays bounded.
+//! period when the current one ends, and trims old spending records so that their table stays bounded.
 
 use std::time::Duration;
 
@@ -13,17 +13,18 @@ use crate::spending::calendar;
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Deciding whether to trim reads the whole table, so only one check in this many does it.
 const CHECKS_PER_TRIM: u32 = 150;
+/// Keeps this many daily lines of the bill. Older lines are merged into sums for each project.
 const TRIM: TrimSpending = TrimSpending { charges_kept: 250_000 };
 
-/// Runs until the term ends.
+/// Runs until this node's term as leader ends.
 pub(super) async fn run(term: Term, stop: CancellationToken) {
-    for check in (0..CHECKS_PER_TRIM).cycle() {
+    for check_number in (0..CHECKS_PER_TRIM).cycle() {
         if stop.run_until_cancelled(tokio::time::sleep(CHECK_INTERVAL)).await.is_none() {
             return;
         }
         let now = term.now();
         let due: Vec<_> = term.raft.read(|state| {
-            let trim = (check == 0 && TRIM.is_due(state)).then_some(Command::TrimSpending(TRIM));
+            let trim = (check_number == 0 && TRIM.is_due(state)).then_some(Command::TrimSpending(TRIM));
             calendar::renewals(state, now.max(state.now()))
                 .into_iter()
                 .map(Command::RenewBudgets)

@@ -22,9 +22,9 @@ pub(crate) async fn run(term: Term, files: ProjectFiles, stop: CancellationToken
             tokio::time::sleep(CHECK_INTERVAL).await;
             let now = term.now();
             let fresh_id = || id::random().ok().map(RunnerId::from_random);
-            let due = term.raft.read(|state| due(state, now, fresh_id));
-            let read = due.into_iter().map(|command| Box::pin(with_project_file(&files, command)));
-            for command in futures::future::join_all(read).await {
+            let commands = term.raft.read(|state| due(state, now, fresh_id));
+            let file_reads = commands.into_iter().map(|command| Box::pin(with_project_file(&files, command)));
+            for command in futures::future::join_all(file_reads).await {
                 if let Err(error) = term.propose(command).await {
                     tracing::info!(%error, "what is due was not committed, and is proposed again");
                     break;
@@ -35,7 +35,7 @@ pub(crate) async fn run(term: Term, files: ProjectFiles, stop: CancellationToken
     stop.run_until_cancelled(work).await;
 }
 
-/// Returns the commands that are due at `now`.
+/// Returns the commands that are due at `now`. `fresh_id` generates the id of a new runner.
 pub fn due(state: &State, now: Millis, mut fresh_id: impl FnMut() -> Option<RunnerId>) -> Vec<Command> {
     let overdue = state.overdue(now.max(state.now())).next().map(|_| Command::StopOverdue(StopOverdue {}));
     overdue
@@ -45,8 +45,8 @@ pub fn due(state: &State, now: Millis, mut fresh_id: impl FnMut() -> Option<Runn
 }
 
 /// Adds the project's current settings file to a `FireSchedule` command, as a manual launch would read it.
-/// Nobody is present to fix a broken file, so the schedule then uses the file as it was when the schedule was
-/// created.
+/// If the file is broken, nobody is present to fix it, so the schedule uses the file as it was when the schedule
+/// was created. Nothing is read unless the launch uses the project's directory on the hosts (`is_on_hosts`).
 async fn with_project_file(files: &ProjectFiles, mut command: Command) -> Command {
     if let Command::FireSchedule(fire) = &mut command
         && let Some(row) = files
@@ -54,7 +54,7 @@ async fn with_project_file(files: &ProjectFiles, mut command: Command) -> Comman
             .read(|state| state.schedule(&fire.id).filter(|row| is_on_hosts(state, &row.spec)).cloned())
     {
         match files.read(&row.created_by, &row.project, &row.spec).await {
-            Ok(read) => fire.file = read.file.map(Box::new),
+            Ok(loaded) => fire.file = loaded.file.map(Box::new),
             Err(error) => {
                 tracing::warn!(schedule = row.id, %error, "the schedule fires with the project file as it was when the schedule was created")
             }
@@ -71,6 +71,7 @@ fn fire(
     mut fresh_id: impl FnMut() -> Option<RunnerId>,
 ) -> Option<Command> {
     let due_at = schedule.next_at.filter(|at| *at <= now)?;
+    // A schedule without a cron pattern fires only once.
     let next_at = match schedule.cron.as_str() {
         "" => None,
         pattern => cron::next(pattern, &schedule.time_zone, now)

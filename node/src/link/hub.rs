@@ -25,8 +25,8 @@ pub(crate) enum CloseReason {
     Stopping,
     /// The agent does not read its frames, and its queue is full.
     TooSlow,
-    /// This node's state differs from the majority's, so it serves no agents until it has copied theirs
-    /// (rule P24).
+    /// This node's state differs from the majority's, so it serves no agents until it has copied the
+    /// majority's state (rule P24).
     Quarantined,
     /// A report from the agent could not be committed. The agent reports all its runners again when it
     /// reconnects.
@@ -46,12 +46,15 @@ pub(crate) struct LinkHandle {
 #[derive(Debug)]
 struct Inner {
     host: HostId,
+    /// The number that the agent gave this connection.
     connection: u64,
+    /// The number that this node gave the link.
     serial: u64,
     quic: quinn::Connection,
     outgoing: mpsc::Sender<Frame>,
-    cut: OnceLock<CloseReason>,
-    ended: CancellationToken,
+    close_reason: OnceLock<CloseReason>,
+    /// Cancelled to ask the link's task to close the connection.
+    close_signal: CancellationToken,
     /// The host's latest load report. It is only displayed, and never replicated.
     load: Mutex<Load>,
 }
@@ -103,14 +106,14 @@ impl LinkHandle {
 
     /// Asks the link's task to close the connection. Only the first reason is kept.
     pub(crate) fn close(&self, why: CloseReason) {
-        self.inner.cut.get_or_init(|| why);
-        self.inner.ended.cancel();
+        self.inner.close_reason.get_or_init(|| why);
+        self.inner.close_signal.cancel();
     }
 
     /// Waits until closing the link is requested, and returns the reason.
     pub(crate) async fn close_requested(&self) -> CloseReason {
-        self.inner.ended.cancelled().await;
-        self.inner.cut.get().copied().unwrap_or(CloseReason::Stopping)
+        self.inner.close_signal.cancelled().await;
+        self.inner.close_reason.get().copied().unwrap_or(CloseReason::Stopping)
     }
 }
 
@@ -118,7 +121,8 @@ impl LinkHandle {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Hub {
     links: Arc<Mutex<BTreeMap<HostId, LinkHandle>>>,
-    serials: Arc<AtomicU64>,
+    /// The serial number of the next link.
+    next_serial: Arc<AtomicU64>,
 }
 
 impl Hub {
@@ -130,15 +134,15 @@ impl Hub {
         quic: quinn::Connection,
     ) -> (LinkHandle, mpsc::Receiver<Frame>) {
         let (outgoing, queue) = mpsc::channel(super::SEND_QUEUE_CAPACITY);
-        let serial = self.serials.fetch_add(1, Ordering::Relaxed);
+        let serial = self.next_serial.fetch_add(1, Ordering::Relaxed);
         let inner = Inner {
             host,
             connection,
             serial,
             quic,
             outgoing,
-            cut: OnceLock::new(),
-            ended: CancellationToken::new(),
+            close_reason: OnceLock::new(),
+            close_signal: CancellationToken::new(),
             load: Mutex::default(),
         };
         (LinkHandle { inner: Arc::new(inner) }, queue)
@@ -172,7 +176,7 @@ impl Hub {
     }
 
     /// As [`Self::get`], but returns `None` if the cluster has recorded a newer connection of the host. The
-    /// agent has then moved, although its old connection may look open until the idle timeout.
+    /// agent has then moved to another node, although its old connection may look open until the idle timeout.
     pub(crate) fn connected(&self, host: &HostRecord) -> Option<LinkHandle> {
         self.get(host.id).filter(|link| link.connection() >= host.connection)
     }
@@ -207,6 +211,6 @@ impl Hub {
 
     /// The number of links since the node started, including reconnects.
     pub(crate) fn connections_seen(&self) -> u64 {
-        self.serials.load(Ordering::Relaxed)
+        self.next_serial.load(Ordering::Relaxed)
     }
 }

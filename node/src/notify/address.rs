@@ -1,12 +1,13 @@
-//! Checks the server addresses of notification channels. Any developer can add a channel and so make the leader call a URL. Some
-//! addresses must be refused: a cloud's metadata service, for example, gives the machine's credentials to any caller on that machine.
+//! Checks the server addresses of notification channels. Any user with the developer role can add a channel, and so make the leader call
+//! a URL. Some addresses must be refused. A cloud's metadata service, for example, gives the machine's credentials to any caller on that
+//! machine.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use url::{Host, Url};
 
 /// Metadata services outside of the link-local ranges: Alibaba's, Azure's and Amazon's.
-const METADATA: [IpAddr; 3] = [
+const METADATA_SERVICES: [IpAddr; 3] = [
     IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)),
     IpAddr::V4(Ipv4Addr::new(168, 63, 129, 16)),
     IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)),
@@ -23,7 +24,8 @@ pub(super) enum AddressError {
 
 fn is_forbidden(address: IpAddr) -> bool {
     match address {
-        _ if METADATA.contains(&address) || address.is_multicast() || address.is_unspecified() => true,
+        _ if METADATA_SERVICES.contains(&address) => true,
+        _ if address.is_multicast() || address.is_unspecified() => true,
         IpAddr::V4(address) => address.is_link_local() || address.is_broadcast(),
         IpAddr::V6(address) => {
             address.is_unicast_link_local()
@@ -58,10 +60,10 @@ pub(super) fn check(host: &Host) -> Result<(), AddressError> {
 /// and the connection.
 pub(super) async fn resolve(host: &str, port: u16) -> Result<Vec<SocketAddr>, AddressError> {
     let found = tokio::net::lookup_host((host, port)).await.map_err(|_| AddressError::Unresolved)?;
-    permitted(found.collect())
+    keep_permitted(found.collect())
 }
 
-fn permitted(mut addresses: Vec<SocketAddr>) -> Result<Vec<SocketAddr>, AddressError> {
+fn keep_permitted(mut addresses: Vec<SocketAddr>) -> Result<Vec<SocketAddr>, AddressError> {
     addresses.retain(|address| !is_forbidden(address.ip()));
     if addresses.is_empty() { Err(AddressError::Forbidden) } else { Ok(addresses) }
 }
@@ -71,7 +73,7 @@ mod tests {
     use super::*;
 
     /// Parses and checks a URL, without opening a connection or asking a name server.
-    fn checked(url: &str) -> Result<(), AddressError> {
+    fn check_url(url: &str) -> Result<(), AddressError> {
         check(&host(&url.parse().unwrap()).unwrap())
     }
 
@@ -92,26 +94,26 @@ mod tests {
         for host in hosts {
             for scheme in ["http", "smtp"] {
                 assert_eq!(
-                    checked(&format!("{scheme}://me@{host}:8/x")),
+                    check_url(&format!("{scheme}://me@{host}:8/x")),
                     Err(AddressError::Forbidden),
                     "{host}"
                 );
             }
         }
-        assert!(METADATA.into_iter().all(is_forbidden));
+        assert!(METADATA_SERVICES.into_iter().all(is_forbidden));
     }
 
     #[test]
     fn loopback_and_private_networks_are_allowed() {
         for host in ["127.0.0.1", "[::1]", "10.1.2.3", "192.0.2.1", "[2001:db8::1]", "hooks.example"] {
-            assert_eq!(checked(&format!("https://{host}/")), Ok(()), "{host}");
+            assert_eq!(check_url(&format!("https://{host}/")), Ok(()), "{host}");
         }
     }
 
     #[test]
     fn forbidden_addresses_are_removed_from_a_dns_result() {
         let [bad, good] = ["169.254.0.7:1", "192.0.2.1:1"].map(|text| text.parse::<SocketAddr>().unwrap());
-        assert_eq!(permitted(vec![bad, good]), Ok(vec![good]));
-        assert_eq!(permitted(vec![bad]), Err(AddressError::Forbidden));
+        assert_eq!(keep_permitted(vec![bad, good]), Ok(vec![good]));
+        assert_eq!(keep_permitted(vec![bad]), Err(AddressError::Forbidden));
     }
 }

@@ -1,4 +1,5 @@
-//! Opens the databases, and maps their errors to exit codes and next steps. The messages themselves name the file and the remedy.
+//! Opens a node's databases: the Raft log and the replicated state. If that fails, it chooses the exit code and the next step that is
+//! suggested to the operator.
 
 use std::path::Path;
 
@@ -9,7 +10,7 @@ use stratavore_settings::chain;
 use crate::program::data_dir::NodeFile;
 use crate::program::exit::{Code, Failure};
 
-/// Opens the databases of a node and starts its part in the consensus.
+/// Opens the databases of a node and starts its part in the consensus. `connector` opens connections to the other nodes.
 ///
 /// # Errors
 /// A [`Failure`] with the exit code for the kind of error.
@@ -31,6 +32,7 @@ pub(crate) async fn open(
 
 /// What an operator sees when the databases cannot be opened.
 pub(crate) fn failure(error: &OpenError) -> Failure {
+    // The error and its causes, on one line. The last argument of each `Failure::saying` below is the suggested next step.
     let message = chain(error);
     match error {
         OpenError::Corrupt { .. } => Failure::saying(

@@ -1,9 +1,9 @@
 //! Protects runners from a planned stop of a node that leaves the cluster without a quorum (rule P13 in
 //! docs/protocol.md).
 //!
-//! Without a quorum, hosts cannot renew their leases, and a runner with a finite *hold*, the time that it may
-//! run without contact, stops itself when that expires. So the node first turns on *maintenance*, which
-//! extends every hold, and waits until the agents have received the extension with their next lease renewal.
+//! Without a quorum, hosts cannot renew their leases. A runner's *hold* is the time that it may run without a
+//! renewal; when a finite hold expires, the runner stops itself. So the node first turns on *maintenance*, which
+//! extends every hold. It then waits until the agents have received the extension with their next renewal.
 //! It does not wait if no runner has a finite hold, or if a quorum remains.
 
 use std::time::{Duration, Instant};
@@ -35,6 +35,7 @@ pub(crate) async fn prepare(node: NodeId, raft: &Handle) {
     if !raft.read(query::any_finite_hold) {
         return;
     }
+    // Counts the voters that respond, and those among them that are not stopping.
     let presence = raft.presence().await;
     if !breaks_quorum(presence) {
         return;
@@ -43,8 +44,8 @@ pub(crate) async fn prepare(node: NodeId, raft: &Handle) {
         ?presence,
         "this stop leaves no quorum: maintenance first, so that no runner ends by itself"
     );
-    let renew = raft.read(|state| state.cluster().map_or(0, |cluster| cluster.lease.renew_ms));
-    if !keep_maintenance_on(node, raft, Duration::from_millis(renew) * RENEWAL_PERIODS).await {
+    let renew_ms = raft.read(|state| state.cluster().map_or(0, |cluster| cluster.lease.renew_ms));
+    if !keep_maintenance_on(node, raft, Duration::from_millis(renew_ms) * RENEWAL_PERIODS).await {
         tracing::warn!("stopping without maintenance: runners with a hold time stop when it expires");
     }
 }
@@ -54,29 +55,29 @@ const fn breaks_quorum(presence: Presence) -> bool {
     presence.has_quorum() && !presence.keeps_quorum()
 }
 
-/// Whether maintenance is on and sufficient: a person turned it on, or a node did and more than half of it
-/// remains.
+/// Whether maintenance is on and sufficient: a person turned it on, or a node did and more than half of
+/// [`AUTOMATIC_MS`] remains.
 fn has_enough_maintenance(state: &State) -> bool {
-    let present = state.cluster().and_then(|cluster| cluster.maintenance);
-    present.is_some_and(|present| {
-        let needed = if present.automatic { AUTOMATIC_MS / 2 } else { 0 };
-        state.now().plus(needed) < present.until
+    let maintenance = state.cluster().and_then(|cluster| cluster.maintenance);
+    maintenance.is_some_and(|maintenance| {
+        let needed_ms = if maintenance.automatic { AUTOMATIC_MS / 2 } else { 0 };
+        state.now().plus(needed_ms) < maintenance.until
     })
 }
 
-/// Keeps maintenance on for `periods` without interruption, and returns false if that fails. A leader that
+/// Keeps maintenance on for `duration` without interruption, and returns false if that fails. A leader that
 /// does not know of this stop may end the maintenance, so this checks repeatedly.
-async fn keep_maintenance_on(node: NodeId, raft: &Handle, periods: Duration) -> bool {
-    let deadline = Instant::now() + PROPOSE_WITHIN + periods;
-    let mut since = None;
+async fn keep_maintenance_on(node: NodeId, raft: &Handle, duration: Duration) -> bool {
+    let deadline = Instant::now() + PROPOSE_WITHIN + duration;
+    let mut on_since = None;
     while Instant::now() < deadline {
         if raft.read(has_enough_maintenance) {
-            let since = *since.get_or_insert_with(Instant::now);
-            if since.elapsed() >= periods {
+            let on_since = *on_since.get_or_insert_with(Instant::now);
+            if on_since.elapsed() >= duration {
                 return true;
             }
         } else {
-            since = None;
+            on_since = None;
             let command = Command::SetMaintenance(SetMaintenance { for_ms: AUTOMATIC_MS });
             let proposal = raft.propose(entry(node, id::now(), command));
             match tokio::time::timeout(PROPOSE_WITHIN, proposal).await {

@@ -1,5 +1,6 @@
-//! Opens a new run of a session. Each run has an *epoch* number and writes its own *journal* to the *store*,
-//! the nodes' replicated storage for session data.
+//! Opens a new run of a session. A run is one start of the session on a host, and its *epoch* identifies it.
+//! Each run writes its own *journal*, an append-only log of the conversation. Journals are kept in the *store*,
+//! which is the nodes' replicated storage for session data. There, `SessionRun::number` stands for the epoch.
 //!
 //! Before the run starts, a majority of the nodes determines where the previous journal ends, and that
 //! *resume point* (`ResumePoint`) is committed to the Raft log (rule S2 in docs/protocol.md). Anything that the
@@ -22,18 +23,20 @@ impl Sessions {
     /// With `impatient`, it does not wait for the previous host to finish uploading.
     pub(super) async fn open_run(&self, session_run: SessionRun, impatient: bool) -> Result<Bytes, ApiError> {
         let (session, _) = self.current_run(session_run)?;
-        if session.resume_point.is_none_or(|joint| joint.epoch != session_run.epoch) {
+        if session.resume_point.is_none_or(|resume_point| resume_point.epoch != session_run.epoch) {
             let after = self.resume_point(&session, session_run, impatient).await?;
             let after = after.map(|Point { epoch, offset }| session::Point { epoch, offset });
+            // `JoinSession` is the command that records the resume point.
             let join = JoinSession { session: session.id, epoch: session_run.epoch, after };
             self.propose(Actor::Node(self.node), Command::JoinSession(join)).await?;
         }
         let (session, person) = self.current_run(session_run)?;
-        let joint = session.resume_point.ok_or_else(|| ApiError::Internal("a joint was lost".into()))?;
-        let mut line = Vec::new();
-        Record::Begin(Box::new(begin(&session, joint, &person))).write(&mut line);
-        remote::put(self, &names::journal(&session.id.to_string(), session_run.number()), &line).await?;
-        Ok(line.into())
+        let resume_point = session.resume_point.ok_or_else(|| ApiError::Internal("a joint was lost".into()))?;
+        let mut first_record = Vec::new();
+        Record::Begin(Box::new(begin(&session, resume_point, &person))).write(&mut first_record);
+        let journal = names::journal(&session.id.to_string(), session_run.number());
+        remote::put(self, &journal, &first_record).await?;
+        Ok(first_record.into())
     }
 
     /// Returns the session and the person who launched the run, or an error if this is not the session's
@@ -64,23 +67,28 @@ impl Sessions {
         {
             return retry_later(format!("host {host} has not stored the end of the session yet"));
         }
+        // The store keeps the journals of a session under this name.
         let scope = session.id.to_string();
-        let earlier = |ends: Vec<Point>| ends.into_iter().rfind(|end| end.epoch < session_run.number());
-        let mut last = earlier(conversation::ends(self, &scope).await?);
+        let latest_before_run =
+            |ends: Vec<Point>| ends.into_iter().rfind(|end| end.epoch < session_run.number());
+        let mut last = latest_before_run(conversation::ends(self, &scope).await?);
+        // A new session may start as a copy of another session or of an uploaded tree, its origin. The copy is
+        // written to journal 0.
         if let Some(origin) = session.awaited_origin().filter(|_| last.is_none_or(|last| last.epoch == 0)) {
             Box::pin(self.copy(origin, session)).await?;
-            last = earlier(conversation::ends(self, &scope).await?);
+            last = latest_before_run(conversation::ends(self, &scope).await?);
         }
         // If the state knows a later journal than the store has, the cluster was restored and its hosts are
         // still refilling the store (rule S6).
-        let known = session.resume_point.and_then(|joint| {
+        let expected_epoch = session.resume_point.and_then(|previous| {
+            // The previous run counts only if it has reported a work tree and got past its start.
             if session.summary.tree.is_empty() || session.summary.activity == "starting" {
-                joint.after.map(|after| after.epoch)
+                previous.after.map(|after| after.epoch)
             } else {
-                Some(names::number(id::epoch(joint.epoch)))
+                Some(names::number(id::epoch(previous.epoch)))
             }
         });
-        if last.map(|last| last.epoch) < known && !(impatient && last.is_some()) {
+        if last.map(|last| last.epoch) < expected_epoch && !(impatient && last.is_some()) {
             return retry_later(
                 "the store lacks the conversation; its last host or the archive has to bring it".into(),
             );
@@ -96,6 +104,7 @@ impl Sessions {
                 "runner {other} still has the session; `stratavore kill {other}` ends it"
             ));
         }
+        // Copies the longest version of the journal to a majority of the nodes, and returns its length.
         let offset = self.store.secure(&key_of(names::journal(&scope, last.epoch))).await?;
         Ok((offset > 0).then_some(Point { offset, ..last }))
     }
@@ -110,24 +119,24 @@ fn still_storing(state: &State, session: &SessionRecord, session_run: SessionRun
 
 /// Builds the journal's first record. Two nodes may both write it, so it uses only data that is constant
 /// during the run.
-fn begin(session: &SessionRecord, joint: ResumePoint, person: &Actor) -> Begin {
-    let (spec, wanted) = (&session.spec, session.spec.session.clone().unwrap_or_default());
+fn begin(session: &SessionRecord, resume_point: ResumePoint, person: &Actor) -> Begin {
+    let (spec, session_spec) = (&session.spec, session.spec.session.clone().unwrap_or_default());
     Begin {
-        after: joint.after.map(|session::Point { epoch, offset }| Point { epoch, offset }),
-        at_ms: joint.at.0,
+        after: resume_point.after.map(|session::Point { epoch, offset }| Point { epoch, offset }),
+        at_ms: resume_point.at.0,
         created_at_ms: session.created_at.0,
-        host: joint.host.to_string(),
+        host: resume_point.host.to_string(),
         runner: session.runner.map(|id| id.to_string()).unwrap_or_default(),
         person: person.to_string(),
         name: session.name.to_string(),
         project: session.project.to_string(),
-        agent: wanted.agent,
-        needs: wanted.needs,
+        agent: session_spec.agent,
+        needs: session_spec.needs,
         command: spec.command.clone(),
         env: spec.env.clone(),
         workdir: spec.workdir.clone(),
         tty: spec.tty,
-        chat: wanted.chat,
+        chat: session_spec.chat,
         isolated: spec.isolation == stratavore_model::Isolation::User,
     }
 }

@@ -31,20 +31,19 @@ const LEADER_RETRY: Duration = Duration::from_millis(5);
 /// can safely retry with the same request id.
 const DEPOSED_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The timestamp for an entry: the leader's time `stamp` if there is one, otherwise the proposer's time `at`. A term-bound entry keeps
-/// `at`, which is the leader's time at the decision. If it were applied with an earlier time, it could be refused and decided again
-/// forever.
-fn entry_time(at: Millis, term_bound: bool, stamp: Option<Millis>) -> Millis {
-    stamp.filter(|_| !term_bound).unwrap_or(at)
+/// The timestamp for an entry: `leader_time` if there is one, otherwise `proposer_time`. A term-bound entry keeps `proposer_time`, which
+/// is the leader's time at the decision. If the entry were applied with an earlier time, it could be refused and decided again forever.
+fn entry_time(proposer_time: Millis, term_bound: bool, leader_time: Option<Millis>) -> Millis {
+    leader_time.filter(|_| !term_bound).unwrap_or(proposer_time)
 }
 
-/// Sets the timestamp of `entry` to the leader's time `stamp`, unless the entry is term-bound. The parts of a batch are stamped too,
+/// Sets the timestamp of `entry` to `leader_time`, unless the entry is term-bound. The parts of a batch are stamped too,
 /// because another node may have created them, and below cluster version 6 each part is applied with its own timestamp.
-pub fn stamp(entry: &mut Entry, stamp: Option<Millis>) {
-    entry.at = entry_time(entry.at, entry.term.is_some(), stamp);
+pub fn stamp(entry: &mut Entry, leader_time: Option<Millis>) {
+    entry.at = entry_time(entry.at, entry.term.is_some(), leader_time);
     if let Command::Batch(parts) = &mut entry.command {
         for part in parts {
-            part.at = entry_time(part.at, part.term.is_some(), stamp);
+            part.at = entry_time(part.at, part.term.is_some(), leader_time);
         }
     }
 }
@@ -88,6 +87,7 @@ impl Handle {
         self.shared.in_flight.acquire().await.map_err(|_| ProposeError::Stopped("shutting down".into()))
     }
 
+    /// Gets the entry into the log of the leader, which may be this node, and retries if the leader changes. `bytes` is its encoding.
     async fn route(&self, entry: Entry, mut bytes: Bytes) -> Result<Applied, ProposeError> {
         let core = &self.shared.core;
         // If this node becomes leader while the proposal waits, it must stamp the entry again: just after its start, it may not yet have
@@ -96,6 +96,7 @@ impl Handle {
         let term_bound = entry.term.is_some();
         let mut entry = Some(entry);
         let deadline = Instant::now() + LEADER_TIMEOUT;
+        // The leader that the last refusing node named.
         let mut hint = None;
         loop {
             let Some(leader) = self.wait_for_leader(hint.take(), term_bound, deadline).await else {
@@ -129,13 +130,13 @@ impl Handle {
             };
             match failure {
                 AttemptError::Final(error) => return Err(error),
-                AttemptError::TryAnotherNode(named) if Instant::now() >= deadline => {
+                AttemptError::TryAnotherNode(named_leader) if Instant::now() >= deadline => {
                     return Err(ProposeError::NotLeader {
-                        leader: named.or_else(|| core.current_leadership().leader),
+                        leader: named_leader.or_else(|| core.current_leadership().leader),
                     });
                 }
-                AttemptError::TryAnotherNode(named) => {
-                    hint = named.filter(|named| *named != leader);
+                AttemptError::TryAnotherNode(named_leader) => {
+                    hint = named_leader.filter(|named_leader| *named_leader != leader);
                     self.wait_for_leader_change(LEADER_RETRY).await;
                 }
             }
@@ -165,8 +166,8 @@ impl Handle {
             return None;
         }
         let mut leadership = core.leadership.clone();
-        let known = leadership.wait_for(|now| now.leader.is_some());
-        tokio::time::timeout_at(deadline.into(), known).await.ok()?.ok()?.leader
+        let leader_known = leadership.wait_for(|current| current.leader.is_some());
+        tokio::time::timeout_at(deadline.into(), leader_known).await.ok()?.ok()?.leader
     }
 
     /// Waits until the leader or the term changes, for at most `pause`.
@@ -179,10 +180,12 @@ impl Handle {
         }
     }
 
+    /// Sends the encoded entry to `leader`, and waits until this node has applied it too.
     async fn forward(&self, leader: NodeId, bytes: &Bytes) -> Result<Applied, AttemptError> {
         let Some(member) = self.member(leader) else {
             return Err(AttemptError::TryAnotherNode(None));
         };
+        // The leader answers only with the entry's position. The reply comes from this node's own state machine.
         let replies = self.shared.state.replies().watch();
         let request = self.shared.forwarder.propose(leader, &member, bytes.clone());
         let answer = tokio::select! {
@@ -216,8 +219,8 @@ impl Handle {
     /// Completes [`DEPOSED_TIMEOUT`] after a node other than `leader` is known to lead.
     async fn wait_until_deposed(&self, leader: NodeId) {
         let mut leadership = self.shared.core.leadership.clone();
-        let other = |now: &crate::Leadership| now.leader.is_some_and(|now| now != leader);
-        if leadership.wait_for(other).await.is_err() {
+        let another_leads = |current: &crate::Leadership| current.leader.is_some_and(|node| node != leader);
+        if leadership.wait_for(another_leads).await.is_err() {
             // openraft has stopped. The caller's wait ends with the answer or with its own timeout.
             std::future::pending::<()>().await;
         }
@@ -225,6 +228,7 @@ impl Handle {
     }
 }
 
+/// Combines the log position of an applied entry with its reply.
 pub(crate) fn applied_reply(id: &LogId, reply: Option<Reply>) -> Result<Applied, ProposeError> {
     let reply = reply.ok_or_else(|| ProposeError::Unknown("the entry was applied without a reply".into()))?;
     Ok(Applied { index: id.index(), term: id.committed_leader_id().term, reply })

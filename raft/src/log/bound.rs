@@ -12,15 +12,16 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Runs until openraft stops. Whenever the log exceeds its limit, this takes a snapshot and purges the oldest entries.
 pub(crate) async fn run(raft: Raft, log: LogStore) {
     loop {
+        // The index up to which entries must be purged. Only entries that a snapshot covers can be purged.
         let upto = log.wait_until_over_bound().await;
         tracing::info!(upto, "the log has outgrown its bound and is purged");
         if raft.trigger().snapshot().await.is_err() {
             return;
         }
-        let reached = |id: Option<crate::types::LogId>| id.is_some_and(|id| id.index() >= upto);
+        let is_far_enough = |id: Option<crate::types::LogId>| id.is_some_and(|id| id.index() >= upto);
         let wait = raft.wait(Some(STEP_TIMEOUT));
         if let Err(error) =
-            wait.metrics(|metrics| reached(metrics.snapshot), "a snapshot to purge behind").await
+            wait.metrics(|metrics| is_far_enough(metrics.snapshot), "a snapshot to purge behind").await
         {
             tracing::warn!(%error, "the log stays above its bound for now");
             continue;
@@ -28,7 +29,7 @@ pub(crate) async fn run(raft: Raft, log: LogStore) {
         if raft.trigger().purge_log(upto).await.is_err() {
             return;
         }
-        if let Err(error) = wait.metrics(|metrics| reached(metrics.purged), "the purge").await {
+        if let Err(error) = wait.metrics(|metrics| is_far_enough(metrics.purged), "the purge").await {
             tracing::warn!(%error, "the log stays above its bound for now");
         }
     }

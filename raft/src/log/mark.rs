@@ -103,6 +103,7 @@ impl MarkFile {
     /// Writes and syncs `mark` into the older slot.
     pub(crate) fn write(&mut self, mark: Mark) -> io::Result<()> {
         let sequence = self.sequence + 1;
+        // `seal` adds a checksum. Its second argument links a log entry to the one before it, and is not needed here.
         let (sealed, _) = codec::seal(sequence, 0, &mark.encode());
         // A slot holds the sequence number (8 bytes), the length of the checksummed mark (4 bytes), and that mark.
         let mut slot = vec![0_u8; SLOT_BYTES];
@@ -113,6 +114,7 @@ impl MarkFile {
         slot[..8].copy_from_slice(&sequence.to_le_bytes());
         slot[8..12].copy_from_slice(&(u32::try_from(sealed.len()).unwrap_or(0)).to_le_bytes());
         slot[12..end].copy_from_slice(&sealed);
+        // `sync_point::reached` lets crash tests abort the process between the steps. Outside tests it does nothing.
         sync_point::reached();
         self.file.write_all_at(&slot, (sequence % 2) * SLOT_BYTES as u64)?;
         sync_point::reached();
@@ -124,6 +126,7 @@ impl MarkFile {
     }
 }
 
+/// Returns the slot's sequence number and mark, or `None` if the slot is empty or damaged.
 fn read_slot(file: &File, slot: u64) -> Option<(u64, Mark)> {
     let mut bytes = vec![0_u8; SLOT_BYTES];
     file.read_exact_at(&mut bytes, slot * SLOT_BYTES as u64).ok()?;
@@ -135,7 +138,7 @@ fn read_slot(file: &File, slot: u64) -> Option<(u64, Mark)> {
 }
 
 #[derive(Debug)]
-struct Shared {
+struct KeeperState {
     file: MarkFile,
     /// What the log has synced so far. It is written to the file within [`INTERVAL`].
     durable: Mark,
@@ -145,7 +148,8 @@ struct Shared {
 /// Keeps the mark of a running node. A raised mark is written by the background thread, and a lowered mark is written at once.
 #[derive(Debug, Clone)]
 pub(crate) struct MarkKeeper {
-    shared: Arc<(Mutex<Shared>, Condvar)>,
+    /// The condition variable wakes the background thread.
+    shared: Arc<(Mutex<KeeperState>, Condvar)>,
 }
 
 /// Ends the background thread with a last write when the log store closes.
@@ -162,8 +166,8 @@ impl MarkKeeper {
         durable: Mark,
         on_failure: impl Fn(String) + Send + 'static,
     ) -> io::Result<(Self, MarkThread)> {
-        let shared = Shared { file, durable, stopping: false };
-        let keeper = Self { shared: Arc::new((Mutex::new(shared), Condvar::new())) };
+        let state = KeeperState { file, durable, stopping: false };
+        let keeper = Self { shared: Arc::new((Mutex::new(state), Condvar::new())) };
         let worker = keeper.clone();
         let thread = std::thread::Builder::new().name("high-water-mark".into()).spawn(move || {
             if let Err(error) = worker.run() {
@@ -173,21 +177,21 @@ impl MarkKeeper {
         Ok((keeper.clone(), MarkThread { keeper, thread: Some(thread) }))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Shared> {
+    fn lock(&self) -> MutexGuard<'_, KeeperState> {
         self.shared.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records updates that a completed sync made durable.
     pub(crate) fn advance(&self, updates: impl IntoIterator<Item = MarkUpdate>) {
-        let mut shared = self.lock();
+        let mut state = self.lock();
         for update in updates {
             match update {
-                MarkUpdate::Vote(vote) => shared.durable.vote = Some(vote),
-                MarkUpdate::Last(last) => shared.durable.last = last,
-                MarkUpdate::Purged(purged) => shared.durable.purged = Some(purged),
+                MarkUpdate::Vote(vote) => state.durable.vote = Some(vote),
+                MarkUpdate::Last(last) => state.durable.last = last,
+                MarkUpdate::Purged(purged) => state.durable.purged = Some(purged),
             }
         }
-        if shared.durable != shared.file.written {
+        if state.durable != state.file.written {
             self.shared.1.notify_one();
         }
     }
@@ -195,39 +199,39 @@ impl MarkKeeper {
     /// Lowers the mark to `last` and syncs it. This must happen before the log is truncated, or a crash would leave the log below its
     /// mark.
     pub(crate) fn lower(&self, last: Option<LogId>) -> io::Result<()> {
-        let mut shared = self.lock();
-        shared.durable.last = last;
-        let durable = shared.durable.clone();
-        shared.file.write(durable)
+        let mut state = self.lock();
+        state.durable.last = last;
+        let durable = state.durable.clone();
+        state.file.write(durable)
     }
 
     /// Writes the current mark without waiting for the background thread.
     pub(crate) fn write_now(&self) -> io::Result<()> {
-        let mut shared = self.lock();
-        if shared.durable == shared.file.written {
+        let mut state = self.lock();
+        if state.durable == state.file.written {
             return Ok(());
         }
-        let durable = shared.durable.clone();
-        shared.file.write(durable)
+        let durable = state.durable.clone();
+        state.file.write(durable)
     }
 
     fn run(&self) -> io::Result<()> {
         let (_, changed) = &*self.shared;
-        let mut shared = self.lock();
+        let mut state = self.lock();
         loop {
-            while !shared.stopping && shared.durable == shared.file.written {
-                shared = changed.wait(shared).unwrap_or_else(PoisonError::into_inner);
+            while !state.stopping && state.durable == state.file.written {
+                state = changed.wait(state).unwrap_or_else(PoisonError::into_inner);
             }
-            if shared.durable != shared.file.written {
-                let durable = shared.durable.clone();
-                shared.file.write(durable)?;
+            if state.durable != state.file.written {
+                let durable = state.durable.clone();
+                state.file.write(durable)?;
             }
-            if shared.stopping {
+            if state.stopping {
                 return Ok(());
             }
             // The pause between two writes; a stop cuts it short.
-            shared = changed
-                .wait_timeout_while(shared, INTERVAL, |shared| !shared.stopping)
+            state = changed
+                .wait_timeout_while(state, INTERVAL, |state| !state.stopping)
                 .unwrap_or_else(PoisonError::into_inner)
                 .0;
         }
@@ -245,9 +249,9 @@ impl Drop for MarkThread {
     }
 }
 
-/// Whether the log position `have` is at or after `mark`. Log ids are ordered by term, then by index.
-pub(crate) fn reaches(have: Option<&LogId>, mark: Option<&LogId>) -> bool {
-    have >= mark
+/// Whether `position` is at or after `mark`. Log ids are ordered by term, then by index.
+pub(crate) fn reaches(position: Option<&LogId>, mark: Option<&LogId>) -> bool {
+    position >= mark
 }
 
 #[cfg(test)]

@@ -46,6 +46,7 @@ pub(crate) type Client = RaftServiceClient<InterceptedService<Channel, Headers>>
 #[derive(Clone)]
 pub(crate) struct Network {
     cluster: ClusterId,
+    /// Opens a connection to a peer. `None` if this node was opened without peers.
     connector: Option<Connector>,
 }
 
@@ -54,12 +55,12 @@ impl Network {
         Self { cluster, connector }
     }
 
-    /// Connects to a peer's raft port and closes that connection again.
+    /// Checks that a peer's raft port can be reached, by connecting and closing the connection again.
     ///
     /// # Errors
     /// The connector's error, or an error if this node has no connector.
     pub(crate) async fn dial(&self, node: NodeId, address: &str) -> io::Result<()> {
-        let connector = self.connector.as_ref().ok_or_else(no_peers)?;
+        let connector = self.connector.as_ref().ok_or_else(no_peers_error)?;
         connector(Peer { node, address: address.to_string() }).await.map(drop)
     }
 
@@ -70,7 +71,7 @@ impl Network {
         let service = tower::service_fn(move |_: Uri| {
             let (connector, peer) = (connector.clone(), peer.clone());
             async move {
-                let connector = connector.ok_or_else(no_peers)?;
+                let connector = connector.ok_or_else(no_peers_error)?;
                 Ok::<_, io::Error>(TokioIo::new(connector(peer).await?))
             }
         });
@@ -80,23 +81,23 @@ impl Network {
             .keep_alive_timeout(KEEPALIVE_TIMEOUT)
             .keep_alive_while_idle(true)
             .connect_with_connector_lazy(service);
-        let headers = Headers { cluster: ascii(&self.cluster), target: ascii(&target) };
+        let headers = Headers { cluster: header_value(&self.cluster), target: header_value(&target) };
         RaftServiceClient::with_interceptor(channel, headers)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
 }
 
-fn no_peers() -> io::Error {
+fn no_peers_error() -> io::Error {
     io::Error::other("this node was opened without peers")
 }
 
 /// Converts an id to a header value. Ids have only digits and lowercase letters, so the fallback is never used.
-fn ascii(text: &impl ToString) -> MetadataValue<Ascii> {
+fn header_value(text: &impl ToString) -> MetadataValue<Ascii> {
     MetadataValue::try_from(text.to_string()).unwrap_or_else(|_| MetadataValue::from_static("-"))
 }
 
-/// Adds the intended cluster and node to every call.
+/// Adds the ids of the intended cluster and node to every call, so that any other node can refuse it.
 #[derive(Clone)]
 pub(crate) struct Headers {
     cluster: MetadataValue<Ascii>,
@@ -125,6 +126,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 
 /// openraft's client for one peer.
 pub(crate) struct PeerClient {
+    /// The connection for everything but snapshots.
     calls: Client,
     /// Snapshots have their own connection, so that they do not delay heartbeats.
     snapshots: Client,
@@ -171,6 +173,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
+        // The append call is a stream, which here carries a single request. `soft_ttl` is openraft's time limit for the call.
         let requests = futures::stream::iter([wire::append_to_pb(&rpc)]);
         let mut responses = with_timeout(option.soft_ttl(), self.calls.append(requests)).await?;
         let response = tokio::time::timeout(option.soft_ttl(), responses.message())
@@ -246,6 +249,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             let Some(first) = input.next().await else {
                 return Ok(Box::pin(futures::stream::empty()) as BoxStream<'s, _>);
             };
+            // An exchange sends the requests and yields their answers. It reuses the idle stream if there is one.
             let exchange = Exchange::begin(&mut self.calls, &mut self.idle_stream, &first, input).await?;
             Ok(Box::pin(exchange.answers()) as BoxStream<'s, _>)
         })

@@ -1,7 +1,8 @@
-//! Maps the types that commands, rows and events share to and from protobuf. The types are documented in the `model` crate.
+//! Protobuf conversions for the types that occur inside several commands, rows or events. The types are documented in the `model` crate.
 //!
 //! `numbered!` stores an enum as a number, `scalar!` stores a value by two conversion functions, and `message!` lists the fields of a
-//! struct, where `a: b` means that the field `a` is called `b` in the message. The macros are in `fields.rs`.
+//! struct, where `a: b` means that the field `a` is called `b` in the message. In `X as Y`, `Y` is the stored type. The string in
+//! `numbered!` names the enum in error messages. The macros are in `fields.rs`.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +33,7 @@ numbered!(
     [HostUnreachable, NotListed, HostRebooted, HostRemoved]
 );
 numbered!(model::LeaseBound as LeaseBound, "bound of a lease", [Unbounded, Bounding, Bounded]);
-scalar!(model::Isolation as bool: |it: &Self| *it == Self::User, |isolated: bool| Ok(isolated.into()));
+scalar!(model::Isolation as bool: |level: &Self| *level == Self::User, |isolated: bool| Ok(isolated.into()));
 
 message!(model::role::Roles as Roles { global, projects });
 message!(model::Epoch as Epoch { incarnation, index });
@@ -72,6 +73,7 @@ message!(model::Covered as Covered { runner, epoch });
 message!(model::RelayCursor as RelayCursor { upto, held });
 message!(model::Held as HeldKey { key, first });
 
+/// A user's role in each project.
 impl Field for BTreeMap<model::ProjectName, model::role::UserRole> {
     type Pb = BTreeMap<String, i32>;
 
@@ -97,6 +99,7 @@ impl Stored for (String, String) {
     }
 }
 
+/// One start (epoch) for each of several runners. It is stored as a list of `Covered`, which is such a pair.
 impl Field for BTreeMap<model::RunnerId, model::Epoch> {
     type Pb = Vec<pb::Covered>;
 

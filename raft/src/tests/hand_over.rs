@@ -1,4 +1,7 @@
 //! Tests planned transfers of leadership, nodes that may not lead, and changes of membership (rule P21 in docs/protocol.md).
+//!
+//! `cluster()` starts three voters, of which node 1 leads. `project(n)` is an entry that creates project number `n`. `propose` creates one
+//! project for each number of a range, and returns the index of the last entry.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -15,6 +18,7 @@ use crate::tests::three_nodes::{
 async fn leadership_is_handed_over_under_writes() {
     let nodes = cluster().await;
     let stop = Arc::new(AtomicBool::new(false));
+    // The longest time that one write has taken.
     let longest = Arc::new(Mutex::new(Duration::ZERO));
     let writer = {
         let (handle, stop, longest) = (nodes[&3].handle().clone(), stop.clone(), longest.clone());
@@ -35,25 +39,25 @@ async fn leadership_is_handed_over_under_writes() {
     assert_eq!(leader, NodeId(2));
     for id in 1..=3 {
         let mut leadership = nodes[&id].handle().leadership();
-        let seen = leadership.wait_for(|now| now.leader == Some(NodeId(2)) && now.term > term);
-        tokio::time::timeout(TIMEOUT, seen).await.expect("every node learns of it").unwrap();
+        let learned = leadership.wait_for(|now| now.leader == Some(NodeId(2)) && now.term > term);
+        tokio::time::timeout(TIMEOUT, learned).await.expect("every node learns of it").unwrap();
     }
-    let mut last = propose(nodes[&1].handle(), 100..140).await;
-    // A write that waits less than three seconds shows that no ordinary election took place, since that first waits for the old leader's
-    // lease to expire. A busy machine may delay one transfer, so the test tries several.
-    for again in (140..240).step_by(20) {
+    let mut last_index = propose(nodes[&1].handle(), 100..140).await;
+    // A write that waits less than three seconds shows that no ordinary election took place, since an election first waits for the old
+    // leader's lease to expire. A busy machine may delay one transfer, so the test tries several.
+    for first_project in (140..240).step_by(20) {
         if *longest.lock().unwrap() < Duration::from_secs(3) {
             break;
         }
-        assert!(again < 220, "writes wait for {:?} each time", longest.lock().unwrap());
+        assert!(first_project < 220, "writes wait for {:?} each time", longest.lock().unwrap());
         nodes[&2].handle().transfer_leadership(Some(NodeId(3))).await.unwrap();
         *longest.lock().unwrap() = Duration::ZERO;
         nodes[&3].handle().transfer_leadership(Some(NodeId(2))).await.unwrap();
-        last = propose(nodes[&1].handle(), again..again + 20).await;
+        last_index = propose(nodes[&1].handle(), first_project..first_project + 20).await;
     }
     stop.store(true, Ordering::SeqCst);
     writer.await.unwrap();
-    wait_until_applied(&nodes[&2], last).await;
+    wait_until_applied(&nodes[&2], last_index).await;
     let not_leader = nodes[&1].handle().transfer_leadership(None).await.unwrap_err();
     assert_eq!(not_leader, TransferError::NotLeader { leader: Some(NodeId(2)) });
 }
@@ -69,8 +73,8 @@ async fn p24_a_node_that_may_not_lead_gets_no_transfer_and_does_not_campaign() {
     assert_eq!(nodes[&1].handle().transfer_leadership(None).await.unwrap(), NodeId(3));
 
     // Node 2 does not campaign either. So node 1 is the only candidate, and it must have every committed entry to win.
-    let last = propose(nodes[&3].handle(), 55..60).await;
-    assert_same_state(&nodes[&1], &nodes[&2], last).await;
+    let last_index = propose(nodes[&3].handle(), 55..60).await;
+    assert_same_state(&nodes[&1], &nodes[&2], last_index).await;
     nodes.get_mut(&3).unwrap().stop().await;
     let mut leadership = nodes[&2].handle().leadership();
     let elected = leadership.wait_for(|now| now.leader == Some(NodeId(1)));
@@ -98,21 +102,23 @@ async fn p21_a_dead_voter_is_replaced_in_one_joint_change() {
     let others = [nodes[&2].handle(), fourth.handle()];
     others.iter().for_each(|other| other.core().set_may_lead(false));
     let leader = nodes[&1].handle();
-    let seen = leader.membership();
-    let votes = [1, 2, 4].map(NodeId);
-    let early = leader.set_voters(&seen, votes).await.unwrap_err();
+    // Each change names the membership that it is based on, and is refused if that is outdated.
+    let membership = leader.membership();
+    let voters = [1, 2, 4].map(NodeId);
+    let early = leader.set_voters(&membership, voters).await.unwrap_err();
     assert!(matches!(early, MembershipError::Conflict(_)), "not a learner yet: {early}");
-    leader.add_learner(&seen, NodeId(4), fourth.address.to_string()).await.unwrap();
+    leader.add_learner(&membership, NodeId(4), fourth.address.to_string()).await.unwrap();
     wait_until_caught_up(&nodes[&1], 4).await;
-    assert!(leader.set_voters(&seen, votes).await.is_err(), "an old view is refused");
-    let seen = leader.membership();
-    leader.set_voters(&seen, votes).await.unwrap();
+    assert!(leader.set_voters(&membership, voters).await.is_err(), "an old view is refused");
+    let membership = leader.membership();
+    leader.set_voters(&membership, voters).await.unwrap();
     leader.remove_learner(&leader.membership(), NodeId(3)).await.unwrap();
     let now = leader.membership();
     assert_eq!(now.voters().collect::<Vec<_>>(), [1, 2, 4].map(NodeId));
+    // `joint` would mean that the change is half done, with both the old and the new voters in force.
     assert!(!now.joint && now.members.iter().all(|member| member.node != NodeId(3)), "{now:?}");
-    let last = propose(fourth.handle(), 20..40).await;
-    assert_same_state(&nodes[&1], &fourth, last).await;
+    let last_index = propose(fourth.handle(), 20..40).await;
+    assert_same_state(&nodes[&1], &fourth, last_index).await;
 
     // Node 3 restarts after its removal. It learns that it was removed, and does not disrupt the others.
     nodes.get_mut(&3).unwrap().restart().await;

@@ -33,6 +33,7 @@ use crate::types::{
     Command, LogEntry, LogId, Member, Membership, StoredMembership, TypeConfig, Vote, log_id,
 };
 
+/// The data directory of a node. Nothing runs on it.
 struct Node {
     _dir: TempDir,
     layout: Layout,
@@ -60,16 +61,19 @@ impl Node {
         self.log()
     }
 
+    /// Opens the log database directly, without the checks of the log store.
     fn raw_log(&self) -> rocksdb::DB {
-        db::open_log(&self.layout.log(), false, Recovery::RefuseDamage).unwrap()
+        let create = false;
+        db::open_log(&self.layout.log(), create, Recovery::RefuseDamage).unwrap()
     }
 }
 
+/// Entries without a command, one for each index.
 pub(crate) fn blanks(term: u64, indexes: std::ops::Range<u64>) -> Vec<LogEntry> {
     indexes.map(|index| LogEntry::new_blank(log_id(term, index))).collect()
 }
 
-async fn ids(log: &mut LogStore) -> Vec<LogId> {
+async fn log_ids(log: &mut LogStore) -> Vec<LogId> {
     log.try_get_log_entries(0..).await.unwrap().into_iter().map(|entry| entry.log_id).collect()
 }
 
@@ -79,7 +83,7 @@ async fn the_log_survives_reopening_after_each_kind_of_write() {
     let mut log = node.log();
     log.blocking_append(blanks(1, 0..10)).await.unwrap();
     let mut log = node.reopened(log);
-    assert_eq!(ids(&mut log).await.len(), 10);
+    assert_eq!(log_ids(&mut log).await.len(), 10);
 
     let vote = Vote::new_committed(3, 1);
     log.save_vote(&vote).await.unwrap();
@@ -93,25 +97,25 @@ async fn the_log_survives_reopening_after_each_kind_of_write() {
 
     log.truncate_after(Some(log_id(1, 7))).await.unwrap();
     let mut log = node.reopened(log);
-    assert_eq!(ids(&mut log).await.last(), Some(&log_id(1, 7)));
+    assert_eq!(log_ids(&mut log).await.last(), Some(&log_id(1, 7)));
 
     log.blocking_append(blanks(3, 8..12)).await.unwrap();
     let mut log = node.reopened(log);
-    assert_eq!(ids(&mut log).await.last(), Some(&log_id(3, 11)));
+    assert_eq!(log_ids(&mut log).await.last(), Some(&log_id(3, 11)));
 
     log.purge(log_id(1, 5)).await.unwrap();
     let mut log = node.reopened(log);
-    assert_eq!(ids(&mut log).await.first(), Some(&log_id(1, 6)));
+    assert_eq!(log_ids(&mut log).await.first(), Some(&log_id(1, 6)));
     assert_eq!(log.get_log_state().await.unwrap().last_purged_log_id, Some(log_id(1, 5)));
 
     log.purge(log_id(3, 20)).await.unwrap();
     let mut log = node.reopened(log);
-    assert_eq!(ids(&mut log).await, []);
+    assert_eq!(log_ids(&mut log).await, []);
     assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(log_id(3, 20)));
 
     log.blocking_append(blanks(4, 21..23)).await.unwrap();
     let mut log = node.reopened(log);
-    assert_eq!(ids(&mut log).await, [log_id(4, 21), log_id(4, 22)]);
+    assert_eq!(log_ids(&mut log).await, [log_id(4, 21), log_id(4, 22)]);
 }
 
 #[tokio::test]
@@ -121,7 +125,7 @@ async fn entries_older_than_the_cache_are_readable_and_an_append_with_a_gap_fail
     for chunk in 0..6 {
         log.blocking_append(blanks(1, chunk * 1000..(chunk + 1) * 1000)).await.unwrap();
     }
-    let all = ids(&mut log).await;
+    let all = log_ids(&mut log).await;
     assert_eq!(all.len(), 6000);
     assert_eq!((all[0].index(), all[5999].index()), (0, 5999));
     assert!(log.blocking_append(blanks(1, 6001..6002)).await.is_err());
@@ -166,37 +170,40 @@ async fn assert_corrupt_after(change: impl FnOnce(&rocksdb::DB, &mut WriteBatch)
     }
 }
 
-fn stored(raw: &rocksdb::DB, index: u64) -> Vec<u8> {
+fn stored_entry(raw: &rocksdb::DB, index: u64) -> Vec<u8> {
     raw.get_cf(family(raw, LOGS).unwrap(), index.to_be_bytes()).unwrap().unwrap()
 }
 
-fn logs(raw: &rocksdb::DB) -> &rocksdb::ColumnFamily {
+fn log_family(raw: &rocksdb::DB) -> &rocksdb::ColumnFamily {
     family(raw, LOGS).unwrap()
 }
 
 #[tokio::test]
 async fn p19_missing_foreign_misplaced_and_altered_entries_are_detected() {
-    assert_corrupt_after(|raw, batch| batch.delete_cf(logs(raw), 4_u64.to_be_bytes()), "entry 4 is missing")
-        .await;
-    // An entry with a valid checksum that belongs to a different log.
+    assert_corrupt_after(
+        |raw, batch| batch.delete_cf(log_family(raw), 4_u64.to_be_bytes()),
+        "entry 4 is missing",
+    )
+    .await;
+    // An entry with a valid checksum that belongs to a different log: it names 77 as the checksum of the entry before it.
     assert_corrupt_after(
         |raw, batch| {
             let other = crate::codec::seal(4, 77, b"").0;
-            batch.put_cf(logs(raw), 4_u64.to_be_bytes(), other);
+            batch.put_cf(log_family(raw), 4_u64.to_be_bytes(), other);
         },
         "entry 4 does not follow",
     )
     .await;
     assert_corrupt_after(
-        |raw, batch| batch.put_cf(logs(raw), 4_u64.to_be_bytes(), stored(raw, 5)),
+        |raw, batch| batch.put_cf(log_family(raw), 4_u64.to_be_bytes(), stored_entry(raw, 5)),
         "belongs at 5",
     )
     .await;
     assert_corrupt_after(
         |raw, batch| {
-            let mut value = stored(raw, 4);
+            let mut value = stored_entry(raw, 4);
             value[15] ^= 1;
-            batch.put_cf(logs(raw), 4_u64.to_be_bytes(), value);
+            batch.put_cf(log_family(raw), 4_u64.to_be_bytes(), value);
         },
         "checksum mismatch",
     )
@@ -234,23 +241,23 @@ async fn assert_below_mark_after(change: impl FnOnce(&Node, &rocksdb::DB, &mut W
 
 #[tokio::test]
 async fn p19_a_lost_entry_vote_or_committed_entry_is_detected() {
-    let cut = |raw: &rocksdb::DB, batch: &mut WriteBatch, from: u64| {
-        (from..10).for_each(|index| batch.delete_cf(logs(raw), index.to_be_bytes()));
+    let delete_from = |raw: &rocksdb::DB, batch: &mut WriteBatch, from: u64| {
+        (from..10).for_each(|index| batch.delete_cf(log_family(raw), index.to_be_bytes()));
     };
-    assert_below_mark_after(|_, raw, batch| cut(raw, batch, 9), "entry 9 of term 3").await;
-    let older = |_: &Node, raw: &rocksdb::DB, batch: &mut WriteBatch| {
+    assert_below_mark_after(|_, raw, batch| delete_from(raw, batch, 9), "entry 9 of term 3").await;
+    let lower_vote = |_: &Node, raw: &rocksdb::DB, batch: &mut WriteBatch| {
         let vote = vote_to_pb(&Vote::new_committed(2, 1)).encode_to_vec();
         batch.put_cf(family(raw, META).unwrap(), Cell::Vote.key(), Cell::Vote.seal(&vote));
     };
-    assert_below_mark_after(older, "a vote of term 2").await;
+    assert_below_mark_after(lower_vote, "a vote of term 2").await;
     // The mark can be up to a second old. Then only the stored committed position reveals the loss.
-    let committed = |node: &Node, raw: &rocksdb::DB, batch: &mut WriteBatch| {
-        cut(raw, batch, 5);
+    let lose_committed = |node: &Node, raw: &rocksdb::DB, batch: &mut WriteBatch| {
+        delete_from(raw, batch, 5);
         let mut file = MarkFile::open(&node.layout.mark()).unwrap().unwrap();
         let mark = Mark { last: Some(log_id(3, 4)), ..file.written().clone() };
         file.write(mark).unwrap();
     };
-    assert_below_mark_after(committed, "entry 8 of term 3 committed").await;
+    assert_below_mark_after(lose_committed, "entry 8 of term 3 committed").await;
 }
 
 #[tokio::test]
@@ -267,7 +274,7 @@ async fn p22_a_newer_storage_format_is_refused() {
     assert!(matches!(node.open().map(|_| ()), Err(OpenError::UnknownFormat { found: 2, known: 1, .. })));
 }
 
-fn command(n: u64) -> model::Command {
+fn create_project(n: u64) -> model::Command {
     model::Command::CreateProject(model::command::CreateProject {
         name: format!("p{n}").parse().unwrap(),
         path: "/tmp".into(),
@@ -312,7 +319,8 @@ pub(crate) fn sample_log(last: u64) -> Vec<LogEntry> {
     .unwrap();
     let mut entries =
         vec![LogEntry::new_membership(log_id(1, 0), members), entry(1, model::Actor::System, init())];
-    entries.extend((2..=last).map(|n| entry(n, model::Actor::User("admin".parse().unwrap()), command(n))));
+    let admin = || model::Actor::User("admin".parse().unwrap());
+    entries.extend((2..=last).map(|n| entry(n, admin(), create_project(n))));
     entries
 }
 
@@ -320,6 +328,7 @@ async fn apply(machine: &mut StateMachine, entries: Vec<LogEntry>) -> io::Result
     machine.apply(stream::iter(entries.into_iter().map(|entry| Ok((entry, None))))).await
 }
 
+/// The last applied entry, the membership, the hash of the state, and the events.
 type StateSummary = (Option<LogId>, StoredMembership, [u8; 32], Vec<model::RecordedEvent>);
 
 fn summarize(stores: &Stores) -> StateSummary {
@@ -392,8 +401,8 @@ async fn p22_an_unknown_command_stops_the_node() {
     let stores = node.open().unwrap();
     let mut machine = StateMachine::new(stores.state.clone());
     apply(&mut machine, sample_log(3)).await.unwrap();
-    // Replace the command with field number 900, as a later version might write it.
-    let newer = [encode_entry(&model::Entry {
+    // The last three bytes encode the command. Replace them with an empty field number 900, as a later version might write it.
+    let encoded = [encode_entry(&model::Entry {
         actor: model::Actor::System,
         request_id: None,
         at: model::Millis(1),
@@ -402,14 +411,15 @@ async fn p22_an_unknown_command_stops_the_node() {
     })
     .to_vec()]
     .concat();
-    let cut = newer.len() - 3;
-    let unknown = [&newer[..cut], &[0xa2, 0x38, 0x00]].concat();
+    let cut = encoded.len() - 3;
+    let unknown = [&encoded[..cut], &[0xa2, 0x38, 0x00]].concat();
     let entry = LogEntry::new_normal(log_id(1, 4), Command::from_bytes(unknown.into()));
     assert!(apply(&mut machine, vec![entry]).await.is_err());
     let reason = stores.fatal.get().unwrap();
     assert!(reason.contains("does not know the command"), "{reason}");
 }
 
+/// Applies entries as usual, but panics from index 5 on, outside of the code in which the model catches panics.
 fn apply_then_panic(
     state: &mut model::State,
     changes: &mut model::Changes,
@@ -441,6 +451,7 @@ async fn p23_a_panic_that_the_model_does_not_catch_stops_the_node_and_leaves_the
     assert_eq!(stores.state.image().state.projects().len(), 8);
 }
 
+/// Answers every command as the model does after it has caught a panic. Such a command is called poisoned.
 fn refuse_with_internal_error(
     _: &mut model::State,
     _: &mut model::Changes,

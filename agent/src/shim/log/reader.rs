@@ -1,5 +1,6 @@
 //! Reads a runner's output log from a given offset, also while the log is being written. The parent module describes the format: the
-//! log is a series of files (*segments*) made of frames, and an *offset* counts the bytes of the runner's output.
+//! log is a series of files (*segments*) made of frames, and an *offset* counts the bytes of the runner's output. A *position*
+//! counts the bytes of a file. A `HEAD` frame begins a segment and gives its time. A `GAP` frame stands for output that was not recorded.
 
 use std::fs::File;
 use std::io;
@@ -18,10 +19,14 @@ pub struct Cursor {
     file: File,
     /// The offset of the segment's first output byte.
     first: u64,
+    /// The file position of the next frame.
     position: u64,
+    /// The output offset of the next frame.
     offset: u64,
+    /// The time in the segment's `HEAD` frame. Each frame stores its own time relative to it, as `dt_ms`.
     wall_ms: u64,
     read_buffer: Vec<u8>,
+    /// The file position of the first byte in `read_buffer`.
     buffer_at: u64,
 }
 
@@ -30,6 +35,7 @@ pub struct Cursor {
 pub struct Piece {
     pub offset: u64,
     pub stream: Stream,
+    /// When the output was written, in milliseconds since the Unix epoch.
     pub wall_ms: u64,
     pub data: Vec<u8>,
 }
@@ -40,12 +46,14 @@ pub struct Frame {
     pub header: Header,
     /// Offset of its first byte of output.
     pub offset: u64,
+    /// When the frame was written, in milliseconds since the Unix epoch.
     pub wall_ms: u64,
+    /// The file position of the payload.
     payload_at: u64,
 }
 
 impl Cursor {
-    /// Opens a cursor at the start of a segment.
+    /// Opens a cursor at the start of a segment. `first` is the offset of its first output byte.
     ///
     /// # Errors
     /// When it cannot be opened.
@@ -74,7 +82,7 @@ impl Cursor {
         self.offset
     }
 
-    /// Returns the frame at the cursor and moves past it; `None` at the end of the written data. A torn frame counts as not written.
+    /// Returns the frame at the cursor and moves past it; `None` at the end of the written data. A partial frame counts as not written.
     ///
     /// # Errors
     /// When the file cannot be read.
@@ -88,6 +96,7 @@ impl Cursor {
             payload_at,
         };
         if matches!(header.kind, kind::GAP | kind::HEAD) {
+            // The payload of these two kinds is at most two numbers of 8 bytes. That of `HEAD` begins with the time.
             let payload = self.buffered(payload_at, header.length.min(16)).unwrap_or_default();
             let (advance, wall) = (header.advance(payload), payload.first_chunk::<8>().copied());
             self.offset += advance;
@@ -162,6 +171,7 @@ impl Cursor {
     }
 }
 
+/// Reads from position `at` until the buffer is full or the file ends, and returns the number of bytes read.
 fn read_up_to(file: &File, buffer: &mut [u8], at: u64) -> io::Result<usize> {
     let mut read = 0;
     while read < buffer.len() {
@@ -179,11 +189,14 @@ fn read_up_to(file: &File, buffer: &mut [u8], at: u64) -> io::Result<usize> {
 #[derive(Debug)]
 pub struct LogReader {
     dir: PathBuf,
+    /// The offset of the next byte to return.
     next: u64,
     cursor: Option<Cursor>,
     /// The frame that holds `next`, when only part of it was taken.
     partial: Option<Frame>,
+    /// How many bytes of output were skipped because the log does not have them.
     missing: u64,
+    /// Whether the `END` frame has been read.
     ended: bool,
 }
 
@@ -233,7 +246,7 @@ impl LogReader {
         }
     }
 
-    /// Takes the requested part of one frame.
+    /// Returns up to `max` bytes of the frame's output, from `self.next` on. Returns `None` if the frame has no such output.
     fn take(&mut self, frame: Frame, max: usize) -> io::Result<Option<Piece>> {
         let Some(cursor) = &self.cursor else { return Ok(None) };
         let stream = match frame.header.kind {
@@ -272,9 +285,9 @@ impl LogReader {
 
     /// Opens the segment that holds `next`, or the oldest one; false when there is none.
     fn seek(&mut self) -> io::Result<bool> {
-        let all = segments(&self.dir)?;
-        let Some(oldest) = all.first() else { return Ok(false) };
-        let first = all.iter().rev().find(|first| **first <= self.next).unwrap_or(oldest);
+        let segment_starts = segments(&self.dir)?;
+        let Some(oldest) = segment_starts.first() else { return Ok(false) };
+        let first = segment_starts.iter().rev().find(|first| **first <= self.next).unwrap_or(oldest);
         if *first > self.next {
             self.missing += first - self.next;
             self.next = *first;

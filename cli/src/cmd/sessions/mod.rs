@@ -81,8 +81,8 @@ enum Action {
 }
 
 pub(crate) async fn run(app: &App, args: SessionsArgs) -> Result<ExitCode> {
-    let shown = args.show.map(|session| Action::Show { session, transcript: false });
-    match args.action.or(shown).unwrap_or(Action::List(args.filter)) {
+    let show_flag = args.show.map(|session| Action::Show { session, transcript: false });
+    match args.action.or(show_flag).unwrap_or(Action::List(args.filter)) {
         Action::List(filter) => list(app, filter).await?,
         Action::Show { session, transcript } => show(app, &session, transcript).await?,
         Action::Diff(args) => diff::run(app, args).await?,
@@ -103,6 +103,7 @@ async fn list(app: &App, filter: Filter) -> Result<()> {
     };
     let (sessions, more) = session::list(app, request).await?;
     view::session::print(app.output(), &sessions)?;
+    // `more` counts the omitted sessions in the state `found`. These exist only as stored files, for example after an import.
     if more > 0 {
         view::print_message(&format!("the store has {more} more: stratavore sessions --state found"));
     }
@@ -111,30 +112,35 @@ async fn list(app: &App, filter: Filter) -> Result<()> {
 
 async fn show(app: &App, name: &str, with_transcript: bool) -> Result<()> {
     let session = session::get(app, name).await?;
-    let (mut item, mut text) = (view::session::to_json(&session), view::session::details_text(&session));
+    let mut session_json = view::session::to_json(&session);
+    let mut text = view::session::details_text(&session);
     if with_transcript {
-        let messages = content::read(app, &session, false).await?.messages;
+        let with_files = false;
+        let messages = content::read(app, &session, with_files).await?.messages;
         // Late messages were written by a disconnected host after the session had already continued on another host.
         let late: Vec<_> =
             content::read_late(app, &session).await?.into_iter().flat_map(|late| late.messages).collect();
-        text += &view::session::transcript(&messages, true);
+        let with_turn_headings = true;
+        text += &view::session::transcript(&messages, with_turn_headings);
         if !late.is_empty() {
             text += "\nlate: written by a host that was cut off, and no part of the conversation\n";
-            text += &view::session::transcript(&late, false);
+            let with_turn_headings = false;
+            text += &view::session::transcript(&late, with_turn_headings);
         }
-        item["transcript"] = json!(messages);
-        item["late"] =
+        session_json["transcript"] = json!(messages);
+        session_json["late"] =
             late.iter().map(|message| json!({"role": message.role, "text": message.text})).collect();
     }
     match app.output() {
         Output::Table => view::print(&text),
-        Output::Json => json::print(&List::new("SessionList", vec![item])),
+        Output::Json => json::print(&List::new("SessionList", vec![session_json])),
     }
 }
 
 async fn delete(app: &App, names: &[String], yes: bool) -> Result<()> {
     let mut deleted = Vec::new();
     for name in names {
+        // A session that exists only as stored files is first registered with the cluster (adopted).
         let session = session::get_or_adopt(app, name).await?;
         let summary = session::summary(&session);
         let question = format!(

@@ -6,6 +6,7 @@ use super::tree::{Tree, quoted};
 /// Words that some parser reads as something other than text.
 const KEYWORDS: [&str; 9] = ["true", "false", "null", "yes", "no", "on", "off", "y", "n"];
 
+/// Formats a JSON value as a YAML document.
 pub(super) fn document(tree: &Tree) -> String {
     let mut out = String::new();
     write(tree, 0, &mut out);
@@ -14,29 +15,31 @@ pub(super) fn document(tree: &Tree) -> String {
 
 /// Appends `tree` to `out`. Its first line continues the current line, and further lines are indented by `indent`.
 fn write(tree: &Tree, indent: usize, out: &mut String) {
-    let margin = |at: usize| " ".repeat(if at == 0 { 0 } else { indent });
+    let margin = |index: usize| " ".repeat(if index == 0 { 0 } else { indent });
     match tree {
         Tree::List(items) if !items.is_empty() => {
-            for (at, item) in items.iter().enumerate() {
-                out.extend([&margin(at), "- "]);
+            for (index, item) in items.iter().enumerate() {
+                out.extend([&margin(index), "- "]);
                 write(item, indent + 2, out);
             }
         }
         Tree::Object(fields) if !fields.is_empty() => {
-            for (at, (name, value)) in fields.iter().enumerate() {
+            for (index, (name, value)) in fields.iter().enumerate() {
                 let is_block =
-                    !value.fields().is_empty() || matches!(value, Tree::List(all) if !all.is_empty());
+                    !value.fields().is_empty() || matches!(value, Tree::List(items) if !items.is_empty());
                 let gap = if is_block { format!("\n{}", " ".repeat(indent + 2)) } else { " ".into() };
-                out.extend([&margin(at), &text(name), ":", &gap]);
+                out.extend([&margin(index), &scalar(name), ":", &gap]);
                 write(value, indent + 2, out);
             }
         }
-        Tree::Text(value) => out.extend([&text(value), "\n"]),
+        Tree::Text(value) => out.extend([&scalar(value), "\n"]),
+        // Numbers, booleans, null and empty collections are written as in JSON.
         other => out.extend([&other.json(), "\n"]),
     }
 }
 
-fn text(text: &str) -> String {
+/// Formats a string, with quotes unless every parser reads it as text without them.
+fn scalar(text: &str) -> String {
     let is_plain = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '/')
         && text.chars().all(|c| c.is_ascii_alphanumeric() || "_-./".contains(c))
         && !KEYWORDS.iter().any(|keyword| keyword.eq_ignore_ascii_case(text));

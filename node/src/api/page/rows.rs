@@ -7,6 +7,7 @@ use uuid::Uuid;
 use super::table::Entry;
 use crate::convert::id;
 
+/// The length limit of a row's title and of its detail.
 const TEXT_BYTES_MAX: usize = 200;
 
 /// Identifies the session or runner that a row shows.
@@ -25,21 +26,25 @@ impl Key {
     /// Builds the row, or returns `None` if the session or runner no longer exists.
     pub(super) fn entry(self, state: &State) -> Option<Entry> {
         match self {
-            Self::Session(id) => state.session(id).filter(|row| !row.deleted).map(|row| session(row, state)),
-            Self::Runner(id) => state.runner(id).map(|row| runner(row, state)),
+            Self::Session(id) => {
+                let session = state.session(id).filter(|session| !session.deleted);
+                session.map(|session| session_entry(session, state))
+            }
+            Self::Runner(id) => state.runner(id).map(|runner| runner_entry(runner, state)),
         }
     }
 }
 
-fn session(record: &SessionRecord, state: &State) -> Entry {
+fn session_entry(record: &SessionRecord, state: &State) -> Entry {
     let (owner, summary) = (record.owner(state), &record.summary);
     // The owner is the session's current runner. Without one, show the host on which the session last ran.
-    let host = owner.map_or_else(|| record.resume_point.map(|joint| joint.host), |owner| owner.host);
+    let host = owner.map_or_else(|| record.resume_point.map(|point| point.host), |owner| owner.host);
     let failure =
         record.runner.and_then(|id| state.runner(id)?.exit.as_ref()).map(|exit| exit.detail.as_str());
     let detail = record.detail(state);
+    // The row shows the first of these that is not empty.
     let details = [detail.as_str(), failure.unwrap_or_default(), summary.last_sentence.as_str()];
-    let command = command(&record.spec);
+    let command = command_line(&record.spec);
     let row = OverviewRow {
         id: record.id.to_string(),
         session: true,
@@ -58,10 +63,11 @@ fn session(record: &SessionRecord, state: &State) -> Entry {
         files_changed: summary.files_changed,
         tokens: summary.tokens(),
     };
+    // People with only the viewer role may not read the conversation, so they see the command as the title.
     Entry { project: record.project.clone(), row, title_for_viewers: Some(command) }
 }
 
-fn runner(record: &RunnerRecord, state: &State) -> Entry {
+fn runner_entry(record: &RunnerRecord, state: &State) -> Entry {
     let exit = record.exit.as_deref().filter(|_| !record.is_live());
     let detail = match exit {
         Some(exit) if !exit.detail.is_empty() => truncate(&exit.detail),
@@ -82,7 +88,7 @@ fn runner(record: &RunnerRecord, state: &State) -> Entry {
         }
         .into(),
         host: record.host.and_then(|id| state.host(id)).map(|host| host.name.to_string()).unwrap_or_default(),
-        title: command(&record.spec),
+        title: command_line(&record.spec),
         detail,
         created_by: record.created_by.to_string(),
         active_at_unix_ms: id::millis(record.ended_at.or(record.started_at).unwrap_or(record.created_at)),
@@ -93,7 +99,7 @@ fn runner(record: &RunnerRecord, state: &State) -> Entry {
     Entry { project: record.project.clone(), row, title_for_viewers: None }
 }
 
-fn command(spec: &RunnerSpec) -> String {
+fn command_line(spec: &RunnerSpec) -> String {
     truncate(&spec.command.iter().take(20).map(|word| truncate(word)).collect::<Vec<_>>().join(" "))
 }
 

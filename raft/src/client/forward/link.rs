@@ -1,5 +1,6 @@
-//! The task that sends forwarded proposals and reads to one peer, the presumed leader. It opens a gRPC stream, packs waiting requests
-//! into messages (frames), and matches the answers to the requests by id.
+//! The task that forwards requests to one peer, the presumed leader. A request is a proposal, or a read, which asks for the log index
+//! that this node must reach to be up to date. The task opens a gRPC stream, packs waiting requests into messages (frames), and matches
+//! the answers to the requests by id.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,6 +33,7 @@ const OPEN_PAUSE: Duration = Duration::from_millis(50);
 /// Tells the failure detector that the stream to `node` broke or cannot be reopened.
 pub(super) struct StreamLossNotifier {
     pub(super) node: NodeId,
+    /// The failure detector's channel.
     pub(super) to: mpsc::Sender<NodeId>,
 }
 
@@ -65,7 +67,7 @@ pub(super) async fn run(
                     notifier.notify();
                 }
                 for item in batch.drain(..) {
-                    answer(item.into_answer(), ForwardResult::NotSent(reason.clone()));
+                    send_answer(item.into_answer(), ForwardResult::NotSent(reason.clone()));
                 }
                 tokio::time::sleep(OPEN_PAUSE).await;
             }
@@ -79,8 +81,8 @@ async fn fill_batch(queue: &mut mpsc::Receiver<QueuedRequest>, batch: &mut Vec<Q
 }
 
 /// Ignores a closed channel, because that caller has stopped waiting.
-fn answer(to: oneshot::Sender<ForwardResult>, answer: ForwardResult) {
-    drop(to.send(answer));
+fn send_answer(waiter: oneshot::Sender<ForwardResult>, answer: ForwardResult) {
+    drop(waiter.send(answer));
 }
 
 struct ForwardStream {
@@ -89,7 +91,7 @@ struct ForwardStream {
     answers: Streaming<pb::ForwardResponse>,
     next_id: u64,
     /// The callers that wait for an answer, by request id.
-    sent: BTreeMap<u64, Vec<oneshot::Sender<ForwardResult>>>,
+    waiters: BTreeMap<u64, Vec<oneshot::Sender<ForwardResult>>>,
 }
 
 impl ForwardStream {
@@ -99,7 +101,7 @@ impl ForwardStream {
         let call = client.forward(ReceiverStream::new(receiver));
         match tokio::time::timeout(OPEN_TIMEOUT, call).await {
             Ok(Ok(response)) => {
-                Ok(Self { me, frames, answers: response.into_inner(), next_id: 1, sent: BTreeMap::new() })
+                Ok(Self { me, frames, answers: response.into_inner(), next_id: 1, waiters: BTreeMap::new() })
             }
             Ok(Err(status)) => Err(status.message().to_string()),
             Err(_) => Err(format!("no answer within {} s", OPEN_TIMEOUT.as_secs())),
@@ -125,8 +127,8 @@ impl ForwardStream {
                 },
             }
         };
-        for waiter in self.sent.into_values().flatten() {
-            answer(waiter, ForwardResult::Unknown(reason.clone()));
+        for waiter in self.waiters.into_values().flatten() {
+            send_answer(waiter, ForwardResult::Unknown(reason.clone()));
         }
     }
 
@@ -146,12 +148,12 @@ impl ForwardStream {
         for item in batch.drain(..count) {
             match item {
                 // The caller gave up before the request was sent, so skip it.
-                QueuedRequest::Propose(_, answer) | QueuedRequest::Read(answer) if answer.is_closed() => {}
-                QueuedRequest::Propose(entry, answer) => {
-                    let id = self.register_waiters(vec![answer]);
+                QueuedRequest::Propose(_, waiter) | QueuedRequest::Read(waiter) if waiter.is_closed() => {}
+                QueuedRequest::Propose(entry, waiter) => {
+                    let id = self.register_waiters(vec![waiter]);
                     frame.entries.push(pb::ForwardedEntry { id, entry });
                 }
-                QueuedRequest::Read(answer) => readers.push(answer),
+                QueuedRequest::Read(waiter) => readers.push(waiter),
             }
         }
         if !readers.is_empty() {
@@ -164,16 +166,16 @@ impl ForwardStream {
     fn register_waiters(&mut self, waiters: Vec<oneshot::Sender<ForwardResult>>) -> u64 {
         let id = self.next_id;
         self.next_id += 1;
-        self.sent.insert(id, waiters);
+        self.waiters.insert(id, waiters);
         id
     }
 
     fn deliver_outcome(&mut self, outcome: pb::ForwardOutcome) {
-        let Some(waiters) = self.sent.remove(&outcome.id) else {
+        let Some(waiters) = self.waiters.remove(&outcome.id) else {
             return tracing::warn!(id = outcome.id, "an answer without a matching request");
         };
         for waiter in waiters {
-            answer(waiter, result_from_pb(outcome.outcome.clone()));
+            send_answer(waiter, result_from_pb(outcome.outcome.clone()));
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Sample rows for token usage and budgets with arbitrary values, and the round-trip test of their commands.
+//! Checks that the commands for token usage and budgets are unchanged after encoding and decoding. It also provides sample rows for the
+//! same check of the stored state. All values are arbitrary.
 
 use stratavore_model::command::{ChargeUsage, RenewBudgets, ResetBudget, SetBudget, SetPrices, TrimSpending};
 use stratavore_model::spending::*;
@@ -20,6 +21,7 @@ fn limit() -> Limit {
     Limit { account: "a".into(), model: "m".into(), until: Millis(9), windows, seen_at: Millis(3) }
 }
 
+/// One row of each kind of [`Spending`].
 pub(super) fn rows() -> [Row; 5] {
     let budget = Budget {
         scope: GLOBAL.into(),

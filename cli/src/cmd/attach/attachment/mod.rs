@@ -2,7 +2,8 @@
 //! handles the detach keys and window changes, and shows notices over the last line.
 //!
 //! Only one attached user, the driver, can type. While the user's terminal is in raw mode and shows the runner's screen, it is said to be
-//! "lent" to the runner.
+//! "lent" to the runner. A snapshot is a full copy of the runner's screen. With `options.raw`, output is copied as it is, without
+//! snapshots. With `options.observe`, the user only watches.
 
 mod timers;
 
@@ -62,9 +63,11 @@ pub(crate) enum End {
 #[derive(Debug)]
 pub(crate) struct Attachment<'a> {
     options: AttachOptions,
+    /// The stream to the node. It reconnects automatically.
     wire: Wire<'a>,
+    /// The state that outlasts a reconnect, including the undelivered input (`typing`).
     progress: Progress,
-    /// `None` if stdin is not a terminal.
+    /// Finds the detach keys in typed input. `None` if stdin is not a terminal.
     keyboard: Option<DetachParser>,
     /// When the parser stops waiting for the next detach key or for the end of a paste.
     key_timeout_at: Option<Instant>,
@@ -82,6 +85,7 @@ pub(crate) struct Attachment<'a> {
     /// The notice that names the detach keys. It waits here until the first screen has been drawn.
     greeting: Option<String>,
     notice: Option<Notice>,
+    /// The question that the coding agent is asking, if any. The user can answer it with a digit key.
     questions: Questions,
     /// Set while there is pending input and none of it is being delivered.
     stalled_input: Option<StalledInput>,
@@ -147,7 +151,8 @@ impl<'a> Attachment<'a> {
         self.progress.typing.waiting()
     }
 
-    /// Runs until the user detaches or the start ends. The terminal is restored when the attachment is dropped.
+    /// Runs until the user detaches or the runner ends. `first` is the message that was received when the stream was opened. The terminal
+    /// is restored when the attachment is dropped.
     ///
     /// # Errors
     /// When the output is closed, or no attempt to reconnect can ever succeed.
@@ -174,18 +179,18 @@ impl<'a> Attachment<'a> {
         if self.detach_deadline.is_some() && self.unsent() == 0 {
             return Ok(Some(End::Detached));
         }
-        let open = self.progress.open_request(self.size());
+        let open_request = self.progress.open_request(self.size());
         let requests = self.wire.requests().cloned();
-        let blocked = requests.is_some()
+        let has_more_to_send = requests.is_some()
             && (self.resize.is_some() || self.answers.last_answered.is_some() || self.progress.has_input());
-        let reading = !self.is_input_closed && self.unsent() < PENDING_BYTES_MAX;
+        let reads_stdin = !self.is_input_closed && self.unsent() < PENDING_BYTES_MAX;
         // While stdin is not read, the next detach key may already be waiting there, so the timeout must not run.
-        self.key_timeout_at.take_if(|_| !reading);
+        self.key_timeout_at.take_if(|_| !reads_stdin);
         let due = self.next_due();
         tokio::select! {
-            event = self.wire.next(&open) => self.on_event(event),
-            typed = self.input.next(), if reading => Ok(self.on_input(&typed?)),
-            () = wait_for_capacity(requests.as_ref()), if blocked => Ok(None),
+            event = self.wire.next(&open_request) => self.on_event(event),
+            typed = self.input.next(), if reads_stdin => Ok(self.on_input(&typed?)),
+            () = wait_for_capacity(requests.as_ref()), if has_more_to_send => Ok(None),
             _ = resized.recv() => {
                 self.resize = self.size().filter(|_| self.progress.is_driver());
                 self.fit();
@@ -231,14 +236,15 @@ impl<'a> Attachment<'a> {
         self.screen.display.set_question(&self.questions.overlay(self.size(), self.has_answer_keys()));
     }
 
+    /// Whether the user can answer a question with the digit keys.
     fn has_answer_keys(&self) -> bool {
         self.keyboard.is_some() && !self.options.observe && self.screen.is_lent()
     }
 
     /// Shows that the agent's open question has changed, or that the cluster has refused the user's answer.
     fn on_question_update(&mut self, refusal: Option<String>) {
-        let keys = if self.has_answer_keys() { self.questions.digit_count() } else { 0 };
-        self.keyboard.iter_mut().for_each(|keyboard| keyboard.offer_digits(keys));
+        let digit_count = if self.has_answer_keys() { self.questions.digit_count() } else { 0 };
+        self.keyboard.iter_mut().for_each(|keyboard| keyboard.offer_digits(digit_count));
         let overlay = self.questions.overlay(self.size(), self.has_answer_keys());
         match refusal {
             Some(refusal) => self.show_notice(&refusal),
@@ -247,6 +253,7 @@ impl<'a> Attachment<'a> {
         }
     }
 
+    /// The size of the user's window; `None` with raw output.
     fn size(&self) -> Option<WindowSize> {
         if self.options.raw { None } else { raw::window_size() }
     }
@@ -262,15 +269,15 @@ impl<'a> Attachment<'a> {
     }
 
     fn on_message(&mut self, message: AttachResponse) -> Result<Option<End>> {
-        let unsent = self.unsent();
-        let step = self.progress.on_message(message);
-        if self.unsent() < unsent {
+        let unsent_before = self.unsent();
+        let action = self.progress.on_message(message);
+        if self.unsent() < unsent_before {
             self.stalled_input = None;
         }
         if let Some(lost_input) = self.progress.take_lost_input() {
             self.report_lost_input(lost_input);
         }
-        match step {
+        match action {
             AttachAction::Ready(ready) => self.on_ready(&ready)?,
             AttachAction::Draw { snapshot, skipped } => self.draw(&snapshot, skipped),
             AttachAction::Ask(query) => {
@@ -293,6 +300,7 @@ impl<'a> Attachment<'a> {
         Ok(None)
     }
 
+    /// Draws a full screen. `skipped` is the number of output bytes that were left out before it.
     fn draw(&mut self, snapshot: &AttachSnapshot, skipped: u64) {
         if skipped > 0 {
             let text =
@@ -368,15 +376,15 @@ impl<'a> Attachment<'a> {
             return None;
         };
         let typed = keyboard.push(&self.answers.filter(bytes));
-        keyboard.take_digit().into_iter().for_each(|at| self.questions.answer(at));
+        keyboard.take_digit().into_iter().for_each(|choice| self.questions.answer(choice));
         self.key_timeout_at = keyboard.is_waiting().then(|| Instant::now() + DETACH_KEY_TIMEOUT);
-        // An observer has no other use for Ctrl-C.
+        // An observer has no other use for Ctrl-C (0x03), so it detaches. Typing the detach keys a second time detaches at once.
         if (self.options.observe && typed.forward.contains(&0x03))
             || (typed.detach && self.detach_deadline.is_some())
         {
             return Some(End::Detached);
         }
-        // Input that begins with Escape may be the terminal's own focus or mouse report, or an answer to a query.
+        // Input that begins with Escape (0x1b) may be the terminal's own focus or mouse report, or an answer to a query.
         if typed.forward.first().is_some_and(|first| *first != 0x1b) {
             self.end_greeting();
             if !self.progress.is_driver() && self.screen.is_lent() && self.notice.is_none() {
