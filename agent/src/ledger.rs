@@ -3,7 +3,8 @@
 //!
 //! Before a runner starts, the ledger records a *start intent*: it creates the runner's directory. It then syncs the *watermark*, the
 //! highest Raft index for which every requested start has its directory. So after `kill -9` of the agent no requested start is
-//! forgotten, and after a power cut nothing that may have run is started again. An *epoch* is one start of a runner.
+//! forgotten, and after a power cut nothing that may have run is started again. An *epoch* is one start of a runner. It is
+//! identified by a position in the Raft log, so the type `Epoch` also serves for the watermark.
 
 use std::fs::{DirBuilder, File};
 use std::io::{self, Write};
@@ -34,7 +35,7 @@ const UNSTARTED_REV: u64 = 1;
 /// One write, or other blocking operation.
 #[derive(Debug, Clone)]
 pub(crate) enum Op {
-    /// Create the directories of `keys`, and raise the watermark towards `seen`.
+    /// Create the directories of `keys`, and raise the watermark towards `seen`, the index up to which all requests have been received.
     RecordIntents { keys: Vec<RunnerKey>, seen: Epoch },
     /// Record that an epoch ended without having started.
     EndUnstarted { key: RunnerKey, state: v1::RunnerState, reason: String },
@@ -54,6 +55,7 @@ pub(crate) enum Op {
 /// The result of a batch.
 #[derive(Debug, Default)]
 pub(crate) struct BatchResult {
+    /// What the supervisor must learn about each runner.
     pub(crate) events: Vec<(RunnerKey, RunnerEvent)>,
     /// Operations that failed and must be retried.
     pub(crate) retries: Vec<Op>,
@@ -69,12 +71,16 @@ pub(crate) struct BatchResult {
 #[derive(Debug)]
 pub(crate) struct Ledger {
     dir: DataDir,
-    seen: WatermarkFile,
+    /// Holds the watermark and the number of the latest connection.
+    watermarks: WatermarkFile,
     disk: Disk,
+    /// Spare directories, prepared in advance so that a start is fast.
     dir_pool: DirPool,
+    /// The starts that could not be recorded on disk. The watermark stays below them.
     missing_intents: MissingIntents,
 }
 
+/// The content of [`UNSTARTED_FILE`].
 #[derive(Debug, Serialize, Deserialize)]
 struct Unstarted {
     state: String,
@@ -88,24 +94,24 @@ impl Ledger {
     /// # Errors
     /// Those of [`WatermarkFile::open`].
     pub(crate) fn open(dir: DataDir) -> io::Result<Self> {
-        let seen = WatermarkFile::open(dir.root())?;
+        let watermarks = WatermarkFile::open(dir.root())?;
         let mut disk = Disk::new(dir.root());
         disk.check();
         let dir_pool = DirPool::open(dir.dir_pool());
-        Ok(Self { dir, seen, disk, dir_pool, missing_intents: MissingIntents::default() })
+        Ok(Self { dir, watermarks, disk, dir_pool, missing_intents: MissingIntents::default() })
     }
 
     /// The watermarks that are on disk.
     pub(crate) fn seen(&self) -> Watermarks {
-        self.seen.value()
+        self.watermarks.value()
     }
 
     /// Executes a batch in order, with one fdatasync for all watermark updates.
     pub(crate) fn run(&mut self, ops: Vec<Op>) -> BatchResult {
         let mut result = BatchResult::default();
         let mut intended = Vec::new();
-        let mut seen = self.seen.value().index;
-        let mut refilling = true;
+        let mut seen = self.watermarks.value().index;
+        let mut refill_works = true;
         for op in ops {
             match op {
                 Op::RecordIntents { keys, seen: requested } => {
@@ -121,18 +127,18 @@ impl Ledger {
                 Op::Discard { key } => self.discard(&key),
                 Op::NextConnection { above } => result.connection = Some(self.next_connection(above)),
                 Op::CheckDisk => result.disk_full = Some(self.disk.check()),
-                Op::RefillDirPool => refilling = self.dir_pool.fill(),
+                Op::RefillDirPool => refill_works = self.dir_pool.fill(),
             }
         }
-        result.dir_pool_low = refilling && self.dir_pool.is_low();
-        self.save_seen(seen, intended, &mut result);
+        result.dir_pool_low = refill_works && self.dir_pool.is_low();
+        self.save_watermark(seen, intended, &mut result);
         result
     }
 
     fn next_connection(&mut self, above: u64) -> io::Result<u64> {
-        let value = self.seen.value();
+        let value = self.watermarks.value();
         let connection = value.connection.max(above).saturating_add(1);
-        self.seen.save(Watermarks { connection, ..value })?;
+        self.watermarks.save(Watermarks { connection, ..value })?;
         Ok(connection)
     }
 
@@ -153,14 +159,17 @@ impl Ledger {
         }
     }
 
-    fn save_seen(&mut self, seen: Epoch, intended: Vec<RunnerKey>, result: &mut BatchResult) {
+    /// Raises the watermark as far towards `seen` as is safe. Then reports for each start in `intended`, whose directory this batch has
+    /// created, whether it may go ahead.
+    fn save_watermark(&mut self, seen: Epoch, intended: Vec<RunnerKey>, result: &mut BatchResult) {
         let index = self.missing_intents.safe_watermark(seen);
-        let value = self.seen.value();
-        let saved = if index > value.index { self.seen.save(Watermarks { index, ..value }) } else { Ok(()) };
+        let value = self.watermarks.value();
+        let saved =
+            if index > value.index { self.watermarks.save(Watermarks { index, ..value }) } else { Ok(()) };
         if let Err(error) = &saved {
             error!(%error, "the last seen state index cannot be synced to disk; nothing is started");
         }
-        let durable = self.seen.value().index;
+        let durable = self.watermarks.value().index;
         for key in intended {
             let event = match &saved {
                 Ok(()) => self.missing_intents.on_directory_created(&key, durable),
@@ -195,9 +204,10 @@ impl Ledger {
         }
     }
 
-    /// Writes the marker without syncing it: if it is lost, the end is only reported once more.
+    /// Writes the file that marks the epoch's end as acknowledged. It is not synced: if it is lost, the end is only reported once more.
     fn acknowledge(&mut self, key: &RunnerKey) {
-        if let Err(error) = std::fs::write(self.dir.acknowledged(key), retention::marker_content()) {
+        let marker_path = self.dir.acknowledged(key);
+        if let Err(error) = std::fs::write(marker_path, retention::marker_content()) {
             warn!(runner = %key, %error, "the acknowledged end cannot be marked; it will be reported again after a restart");
         }
     }

@@ -5,8 +5,9 @@ use std::process::Command;
 
 use tracing::{debug, warn};
 
-/// Warns when the agent's unit would kill its runners on stop or restart. Blocking: asks systemd.
+/// Warns when the agent's unit would kill its runners on stop or restart. It blocks while it runs `systemctl`.
 pub(crate) fn warn_about_kill_mode() {
+    // systemd sets this variable for the processes of a unit.
     if std::env::var_os("INVOCATION_ID").is_none() {
         return;
     }
@@ -31,7 +32,7 @@ fn kill_mode(unit: &str) -> Option<String> {
     (output.status.success() && !mode.is_empty()).then_some(mode)
 }
 
-/// The innermost service of a cgroup path.
+/// The innermost systemd service in `cgroup`, which is the text of a `/proc/PID/cgroup` file.
 pub(crate) fn unit_of(cgroup: &str) -> Option<&str> {
     cgroup.lines().filter_map(|line| line.rsplit('/').find(|part| part.ends_with(".service"))).next_back()
 }

@@ -13,7 +13,8 @@ use crate::time::{DAY_MS, Millis};
 /// The most channels in a cluster. It is limited because the leader checks every event against every channel.
 pub const CHANNELS_MAX: usize = 1000;
 pub const CHANNELS_PER_PERSON_MAX: usize = 16;
-/// How long trimming spares events that a channel has not received. Without this limit, one broken channel would fill the disks.
+/// How long trimming, the deletion of old events, spares those that a channel has not received. Without this limit, one broken channel
+/// would fill the disks.
 const UNDELIVERED_KEPT_MS: u64 = 3 * DAY_MS;
 
 /// Defines an enum whose variants users type, and the log stores, as fixed words.
@@ -84,7 +85,7 @@ words! {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Destination {
     pub service: Service,
-    /// The form shown in lists and the audit log.
+    /// The destination without its secrets, as lists and the audit log show it.
     pub shown: String,
     /// The URL is secret, because whoever knows the path of a webhook or topic can use it.
     pub secret_url: SecretBytes,
@@ -92,6 +93,7 @@ pub struct Destination {
     pub secret_token: SecretBytes,
     /// The recipient: a chat or an e-mail address.
     pub to: String,
+    /// The sender's e-mail address.
     pub from: String,
     /// The user name at the mail server.
     pub login: String,
@@ -107,12 +109,13 @@ pub struct QuietHours {
 /// A person's settings for a channel.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Preferences {
-    /// Groups such as `questions`, and patterns of event types.
+    /// The events to notify about: names of groups, such as `questions`, and patterns of event types.
     pub events: Vec<String>,
     /// The projects to notify about; empty means all.
     pub projects: Vec<ProjectName>,
     /// Also notify about runners that others have started.
     pub everybody: bool,
+    /// How much the text of a message may reveal.
     pub text: Disclosure,
     pub min_priority: Priority,
     pub quiet: Option<QuietHours>,
@@ -121,13 +124,14 @@ pub struct Preferences {
     pub time_zone: String,
     /// How long a question may stay unanswered before a reminder is sent; 0 means never.
     pub remind_after_ms: u64,
-    /// How long buttons and links work; 0 = messages have none.
+    /// How long the buttons and links that answer a question work; 0 means that messages have none.
     pub buttons_ms: u64,
 }
 
 /// A channel's delivery position. Both parts only grow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize)]
 pub struct Cursor {
+    /// The newest event that the position includes.
     pub event: EventId,
     /// Questions that were asked up to this time need no reminder any more.
     pub reminded: Millis,
@@ -151,12 +155,16 @@ impl Failure {
 /// The leader's delivery progress for a channel.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct Progress {
+    /// How far delivery is complete.
     pub done: Cursor,
     /// Where the cursor will be once the message in flight is delivered. The leader commits this before sending, so that a new leader
     /// repeats the same message.
     pub sending: Option<Cursor>,
+    /// How many messages have been delivered.
     pub delivered: u64,
+    /// When the latest message was delivered.
     pub delivered_at: Option<Millis>,
+    /// Set while the leader fails to deliver messages.
     pub failure: Option<Failure>,
     /// The id of the last answer that the leader fetched from ntfy's reply topic and acted on.
     #[serde(rename = "heard")]
@@ -175,6 +183,7 @@ pub struct ChannelRecord {
     pub preferences: Preferences,
     /// The key that signs the buttons and links in its messages.
     pub secret_key: SecretBytes,
+    /// When the owner last set the channel up or changed it.
     pub set_at: Millis,
     pub progress: Progress,
 }

@@ -2,8 +2,8 @@
 //!
 //! Cluster time is the replicated clock, which follows the leader's timestamps in the log. A runner's hold is how long it may keep running
 //! while its host has no contact with the leader. Maintenance is an announced absence of the nodes, during which leases and holds are
-//! extended (widened). The incarnation is a number that each recovery (a restore from a backup, or a forced recovery of a lost quorum)
-//! raises. The digest is a hash over all rows, by which nodes check that their states are equal.
+//! extended (widened). A recovery is a restore from a backup, or the forced recovery of a lost quorum. The incarnation is a number that
+//! each recovery raises. The digest is a hash over all rows, by which nodes check that their states are equal.
 
 use std::fmt;
 
@@ -18,10 +18,15 @@ use crate::time::Millis;
 /// is how long a host counts as present after its last renewal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct LeaseSettings {
+    /// The length of a lease.
     pub ttl_ms: u64,
+    /// How often a host renews its lease.
     pub renew_ms: u64,
+    /// The pause between the signals that stop a runner: SIGINT, SIGTERM and SIGKILL.
     pub kill_grace_ms: u64,
+    /// The hold of a runner that asks for none.
     pub hold_ms: u64,
+    /// The longest hold that a runner can get.
     pub hold_max_ms: u64,
 }
 
@@ -39,7 +44,7 @@ pub struct Maintenance {
     /// reports that it has dropped it (rule P4).
     pub until: Millis,
     pub hold_ms: u64,
-    /// The log index of the entry that began the maintenance. It lets apply recognise decisions that were made before the maintenance.
+    /// The log index of the entry that began the maintenance. Commands use it to recognise decisions from before the maintenance.
     pub at: u64,
     /// True if a node requested it before a planned stop; the leader then ends it once a quorum is stable. It is not serialized while
     /// false, so that the digest of older rows stays the same.
@@ -83,7 +88,7 @@ impl Drop for SecretBytes {
     }
 }
 
-/// A superseded CA. Nodes keep certificates from it, for peers that know no newer CA.
+/// A superseded certificate authority (CA). Nodes keep certificates from it, for peers that know no newer CA.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct FormerCa {
     pub ca_cert_der: Vec<u8>,
@@ -114,7 +119,7 @@ pub struct ClusterRecord {
     /// Oldest first. Not serialized while empty, so that rows of older versions keep their digest.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub former_cas: Vec<FormerCa>,
-    /// The log index at which a node that knows the current CA's key was last removed (rule P18), or 0 if no removed node knows the key.
+    /// A removed node may still know the current CA's key (rule P18). This is the log index of the latest such removal, or 0 if none.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub ca_lost_at: u64,
     /// Whether the store, in which the nodes keep sessions, has ever been used.
@@ -185,9 +190,12 @@ pub struct ClockRecord {
 /// Where a node listens, `HOST:PORT` each.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct NodeAddresses {
+    /// For the API.
     pub grpc: String,
+    /// For the agents of hosts.
     pub quic: String,
     pub raft: String,
+    /// For newcomers, which have no certificate yet.
     pub join: String,
 }
 

@@ -19,8 +19,10 @@ use crate::runner::{RunnerRecord, RunnerSpec};
 pub struct Need<'a> {
     pub constraints: &'a Constraints,
     pub slots: u32,
+    /// In thousandths of a CPU.
     pub cpu_milli: u64,
     pub memory_bytes: u64,
+    /// The labels that the host must have.
     pub labels: &'a Labels,
     /// The only host it may run on.
     pub pinned: Option<HostId>,
@@ -65,22 +67,28 @@ impl<'a> Need<'a> {
 pub enum Misfit {
     Removed,
     NotReady,
+    /// An operator has closed the host to new runners.
     Cordoned,
+    /// The runner is pinned to another host.
     OtherHost,
     Labels,
     Tainted,
     /// The host fails a `--require` or `--forbid` condition that does not name a group.
     Condition,
+    /// The host does not report [`Need::feature`].
     Program,
+    /// The host does not offer the isolation that the runner asks for.
     Isolation,
     Slots,
     Cpu,
     Memory,
+    /// The host has too little left of a named, countable resource.
     Resource,
     /// The runner forbids a group that is on the host, or a runner there forbids its group.
     AntiAffinity,
     /// The runner requires a group that has no runner on the host.
     Affinity,
+    /// The host is under memory pressure.
     Pressure,
 }
 
@@ -147,13 +155,13 @@ impl Misfit {
             Self::Condition => need
                 .constraints
                 .requirements()
-                .any(|(one, wanted)| one.group().is_none() && one.holds(host, load) != wanted),
+                .any(|(rule, required)| rule.group().is_none() && rule.holds(host, load) != required),
             Self::Resource => shortages(resources, &host.resources, load.resources()).next().is_some(),
             Self::AntiAffinity => {
                 group.as_ref().is_some_and(|own| load.forbids(own))
-                    || forbid.iter().any(|one| one.group().is_some() && one.holds(host, load))
+                    || forbid.iter().any(|rule| rule.group().is_some() && rule.holds(host, load))
             }
-            Self::Affinity => require.iter().any(|one| one.group().is_some() && !one.holds(host, load)),
+            Self::Affinity => require.iter().any(|rule| rule.group().is_some() && !rule.holds(host, load)),
             Self::Removed => host.state == HostState::Removed,
             Self::NotReady => host.state != HostState::Ready,
             Self::Cordoned => host.cordoned,
@@ -185,7 +193,7 @@ pub fn fits_nowhere<'a>(hosts: impl IntoIterator<Item = &'a HostRecord>, need: &
     let empty = HostLoad::default();
     hosts
         .into_iter()
-        .all(|host| Misfit::ALL.into_iter().filter(lasting).any(|one| one.applies(host, &empty, need)))
+        .all(|host| Misfit::ALL.into_iter().filter(lasting).any(|reason| reason.applies(host, &empty, need)))
 }
 
 /// All reasons why the runner does not fit the host.

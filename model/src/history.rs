@@ -1,8 +1,9 @@
 //! Tracks how far the leader has exported the event log: to Postgres or, without Postgres, directly to the RabbitMQ broker. The events that
-//! are not exported yet are the backlog. They must not be trimmed, so commands that would add more are refused when the backlog nears its
-//! limit (rules P26, P28 in docs/protocol.md).
+//! are not exported yet are the backlog. They must not be trimmed (deleted), so commands that would add more are refused when the backlog
+//! nears its limit (rules P26, P28 in docs/protocol.md).
 //!
-//! Messages to the broker are ordered per key, which names a runner, host or project.
+//! Messages to the broker are ordered per key, which names a runner, host or project. A key is *held*, or blocked, while the broker does
+//! not accept its messages.
 
 use serde::Serialize;
 
@@ -115,6 +116,7 @@ pub(crate) fn check_backlog(tx: &Tx<'_>, command: &Command) -> Result<(), Reject
             backlog
         }
     };
+    // A full backlog is also over this lower threshold.
     if backlog.holds_back_launches() { Err(refusal(tx.state(), backlog)) } else { Ok(()) }
 }
 
@@ -126,8 +128,8 @@ fn refusal(state: &State, backlog: Backlog) -> Rejected {
         "{} % of the event log is filled with events that {place} does not have yet, and more would have no room",
         backlog.percent()
     );
-    let next = format!(
+    let advice = format!(
         "bring {place} back (`stratavore health {component}` says what is wrong), or give the oldest events up with `stratavore history drop`"
     );
-    Rejected::new(Code::HistoryBacklog, message, next)
+    Rejected::new(Code::HistoryBacklog, message, advice)
 }

@@ -1,10 +1,13 @@
 //! The row of a host: a machine whose agent runs commands for the cluster.
 //!
-//! A host renews a lease with the leader to show that it is present. A host epoch is the period from a host's admission until it reboots or
-//! is fenced. A fence is the leader's declaration that runners on a silent host are dead, so that they may start elsewhere; it is said to
-//! cover those runners. An epoch is one start of a runner. A shim is the process on a host that supervises one runner and kills it at its
-//! deadline. A runner's hold is how long it may keep running while its host has no contact with the leader. A recovery is a restore from a
-//! backup or a forced recovery of a lost quorum; both can lose the newest log entries.
+//! - A host renews a *lease* with the leader to show that it is present.
+//! - A runner's *hold* is how long it may keep running while its host has no contact with the leader.
+//! - A *shim* is the process on a host that supervises one runner and kills it at its deadline.
+//! - A *fence* is the leader's declaration that runners on a silent host are dead and may start elsewhere. It *covers* those runners.
+//!   The type [`Fence`] is something else: the mechanism by which a host kills a runner's processes.
+//! - An *epoch* is one start of a runner. A *host epoch* is the period from a host's admission until it reboots or is fenced. Both are
+//!   identified by a position in the Raft log, which is what the type `Epoch` holds.
+//! - A *recovery* is a restore from a backup or a forced recovery of a lost quorum. Both can lose the newest log entries.
 
 use std::collections::BTreeMap;
 
@@ -95,8 +98,9 @@ pub struct HostFacts {
     pub slots: u32,
     /// Thousandths of a core. 0 means unknown, and then no runner that reserves CPU fits.
     pub cpu_milli: u64,
-    /// 0 = not known; nothing that reserves memory fits then.
+    /// 0 means unknown, and then no runner that reserves memory fits.
     pub memory_bytes: u64,
+    /// What the host can do, by name, such as `cgroup2` or `program:claude`.
     pub features: Vec<String>,
     pub fence: Fence,
 }
@@ -127,6 +131,7 @@ impl LeaseBound {
 /// The lease that belongs to a host epoch (rules P3, P9).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct HostLease {
+    /// The length of the lease.
     pub ttl_ms: u64,
     pub bound: LeaseBound,
     /// The longest extension of lease and holds that the host may have received during cluster maintenance, and has not confirmed dropping;
@@ -139,7 +144,7 @@ pub struct HostLease {
 pub struct Reboot {
     /// The host epoch of the earlier boot. The reboot is confirmed if no renewal for it arrives for the length of the holds.
     pub old: Epoch,
-    /// The entry that recorded the new boot id. Runners placed before it belong to the earlier boot.
+    /// The position of the log entry that recorded the new boot id. Runners placed before it belong to the earlier boot.
     pub at: Epoch,
 }
 
@@ -174,6 +179,7 @@ pub struct HostRecord {
     pub connection: u64,
     /// The node that the host last connected to.
     pub gateway: Option<NodeId>,
+    /// Whether the host is closed to new runners.
     pub cordoned: bool,
     /// Whether two machines have alternated under this identity (rule P8). Uncordoning the host clears it.
     pub cloned: bool,
@@ -185,7 +191,7 @@ pub struct HostRecord {
     /// When `state` was entered.
     pub since: Millis,
     pub agent_version: String,
-    /// How many runners the host has reported since the last recovery that the cluster did not know (rule P14). It is not serialized while
+    /// How many runners unknown to the cluster the host has reported since the last recovery (rule P14). It is not serialized while
     /// 0, so that the hash of older rows stays the same.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     #[serde(rename = "strangers")]

@@ -2,12 +2,16 @@
 //! (rules P5, P7, P9-P11, P13 in docs/protocol.md). The leader decides with these functions, and the commands check its decisions with
 //! them.
 //!
-//! When its host loses contact, a `stop` runner stops and may start elsewhere, while a `keep` runner runs on and is never replaced. A
-//! runner's hold is how long it may keep running while its host has no contact with the leader. A fence is the leader's declaration that
-//! runners on a silent host are dead, so that they may start elsewhere; it is said to cover those runners. A shim is the process on a host
-//! that supervises one runner and kills it at its deadline. A host's `fence` field is strong if killing a shim surely kills all of the
-//! runner's processes. An epoch is one start of a runner. A host epoch is the period from a host's admission until it reboots or is fenced.
-//! Maintenance is an announced absence of the nodes, during which leases and holds are extended (widened).
+//! - A *lease* is how long a host counts as present after its last renewal.
+//! - When its host loses contact, a `stop` runner stops and may start elsewhere. A `keep` runner runs on and is never replaced.
+//! - A runner's *hold* is how long it may keep running while its host has no contact with the leader.
+//! - A *fence* is the leader's declaration that runners on a silent host are dead and may start elsewhere. It *covers* those runners.
+//! - A *shim* is the process on a host that supervises one runner and kills it at its deadline.
+//! - The field `fence` of a host or runner is something else: the mechanism that contains a runner's processes. It is *strong* if killing
+//!   the shim surely kills them all.
+//! - A host's lease is `Bounded` if its shims have deadlines, `Unbounded` if they have none, and `Bounding` while they are getting them.
+//! - An *epoch* is one start of a runner. A *host epoch* is the period from a host's admission until it reboots or is fenced.
+//! - *Maintenance* is an announced absence of the nodes, during which leases and holds are extended (*widened*).
 
 use std::collections::BTreeSet;
 
@@ -42,17 +46,17 @@ pub(crate) fn placed_hold(state: &State, spec: &RunnerSpec) -> u64 {
     wanted.min(lease.hold_max_ms).max(lease.ttl_ms)
 }
 
-/// The policy that decides whether a fence may cover the runner now. It is `keep` for every runner on a host whose shims may have no
-/// deadline (rule P13), whose fence is not strong (rule P11), or that has not sent its list of runners since a restore (rule P30).
+/// The policy that decides whether a fence may cover the runner now. It is `keep` if the host's shims may have no deadline (rule P13), if
+/// the `fence` mechanism is not strong (rule P11), or if the host has not sent its list of runners since a restore (rule P30).
 /// Otherwise it is `stop` until the runner is first reported running (rule P10), and then the runner's own policy.
 #[must_use]
 pub fn effective_policy(state: &State, runner: &RunnerRecord) -> OnDisconnect {
     let host = runner.host.and_then(|id| state.host(id));
-    let fenceable = host.is_some_and(|host| {
+    let host_can_be_fenced = host.is_some_and(|host| {
         host.lease.bound == LeaseBound::Bounded && host.fence.is_strong() && !host.unlisted
     });
     // The host reports a mechanism for each runner too, which can be weaker than the one that it reported on connecting.
-    let can_be_fenced = fenceable && runner.fence != Fence::Weak;
+    let can_be_fenced = host_can_be_fenced && runner.fence != Fence::Weak;
     match (can_be_fenced, runner.state) {
         (false, _) => OnDisconnect::Keep,
         (true, RunnerState::Starting) => OnDisconnect::Stop,
@@ -76,13 +80,13 @@ pub fn any_finite_hold(state: &State) -> bool {
     let has_deadlines = |host: &&HostRecord| {
         host.host_epoch.is_some() && host.lease.bound != LeaseBound::Unbounded && host.fence.is_strong()
     };
-    let finite = |runner: &RunnerRecord| {
+    let would_stop = |runner: &RunnerRecord| {
         let starting = runner.state == RunnerState::Starting;
         runner.is_live()
             && runner.fence != Fence::Weak
             && (starting || runner.on_disconnect == OnDisconnect::Stop)
     };
-    state.hosts().filter(has_deadlines).any(|host| state.runners_on(host.id).any(finite))
+    state.hosts().filter(has_deadlines).any(|host| state.runners_on(host.id).any(would_stop))
 }
 
 /// A runner that may be declared dead once its host has been silent for long enough.
@@ -135,6 +139,7 @@ pub fn earlier_boots(state: &State, host: &HostRecord) -> Vec<Epoch> {
 
 fn to_coverable<'a>(state: &State, runners: impl Iterator<Item = &'a RunnerRecord>) -> Vec<Coverable> {
     let entry = |runner: &RunnerRecord| {
+        // `marks.boot` is set while the runner waits for the silence of an earlier boot of its host.
         let hold_ms = match (runner.marks.boot, runner.lost) {
             (Some(_), _) => reboot_hold_ms(state, runner),
             // The earlier boot may have given the runner its full hold, even if it was never reported running.
@@ -173,6 +178,8 @@ pub(crate) fn earlier_boot(state: &State, runner: &RunnerRecord) -> Option<Epoch
         return runner.marks.boot.map(|boot| boot.host_epoch);
     }
     let reboot = runner.host.and_then(|id| state.host(id)).and_then(|host| host.rebooted)?;
+    // `reboot.at` is the log position of the reboot, and `reboot.old` is the host epoch before it. A runner that is not
+    // `settled` has ended without proof that its processes are gone.
     let waits = runner.lost == Some(Lost::HostRebooted) || !runner.settled;
     (runner.epoch < Some(reboot.at) && waits).then_some(reboot.old)
 }
@@ -195,8 +202,8 @@ pub struct GrantTerms {
     pub bound: LeaseBound,
     /// Above 0 during maintenance: the lease and every hold are extended by this much.
     pub widen_ms: u64,
-    /// Whether the host must shorten its deadlines to the normal length. The leader proposes `LeaseBounded` once a renewal confirms that
-    /// every shim has done so.
+    /// Whether the host must shorten its deadlines to the normal length. The leader proposes the command `LeaseBounded` once a renewal
+    /// confirms that every shim has done so.
     pub lower: bool,
     /// The log index at which the newest maintenance began, or 0. `LeaseBounded` carries it, so that an outdated confirmation is refused.
     pub maintenance: u64,

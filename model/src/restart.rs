@@ -1,5 +1,6 @@
 //! How often a runner is restarted, and after what back-off; [`crate::end`] decides whether it is. All times are cluster time, the
-//! replicated clock, so that every node computes the same result. An epoch is one start of a runner.
+//! replicated clock, so that every node computes the same result. An epoch is one start of a runner. To place a runner is to assign
+//! it to a host.
 
 use std::sync::Arc;
 
@@ -32,7 +33,7 @@ pub const RESTART_LIMIT: &str = "restart_limit";
 pub struct Retry {
     /// Consecutive restarts by the policy. A stable start and `stratavore restart` reset it.
     pub attempts: u32,
-    /// Cluster time before which it is not placed; 0 = immediately, and while it is placed.
+    /// Cluster time before which the runner is not placed. It is 0 if there is no wait, and while the runner is placed.
     pub not_before: Millis,
     /// Cluster time of its last placement; 0 = never placed.
     pub placed_at: Millis,
@@ -48,7 +49,7 @@ pub struct Retry {
 /// How many earlier starts a runner's row remembers.
 pub const EARLIER_STARTS_MAX: usize = 16;
 
-/// A start that has ended. `host` has its output.
+/// A start that has ended. Its output is stored on `host`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct LastStart {
     pub epoch: Epoch,
@@ -63,6 +64,7 @@ impl Retry {
         (policy != RestartPolicy::Never).then(Self::default)
     }
 
+    /// The state after the runner is placed at `now`.
     pub(crate) fn placed(self, now: Millis) -> Self {
         Self { not_before: Millis(0), placed_at: now, ..self }
     }
@@ -79,12 +81,12 @@ impl Retry {
 }
 
 /// The back-off after this many consecutive restarts, in milliseconds.
-pub(crate) fn backoff(before: u32) -> u64 {
-    let doubled = 1_u64.checked_shl(before).and_then(|times| BACKOFF_FIRST_MS.checked_mul(times));
+pub(crate) fn backoff(restarts: u32) -> u64 {
+    let doubled = 1_u64.checked_shl(restarts).and_then(|times| BACKOFF_FIRST_MS.checked_mul(times));
     doubled.unwrap_or(BACKOFF_MAX_MS).min(BACKOFF_MAX_MS)
 }
 
-/// Restarts in a row that the policy allows; none = without limit, or no policy.
+/// How many restarts in a row the policy allows. `None` if it has no limit, or never restarts.
 #[must_use]
 pub fn limit(policy: RestartPolicy) -> Option<u32> {
     (policy == RestartPolicy::OnFailure).then_some(RESTARTS_MAX)
@@ -138,8 +140,8 @@ impl RunnerRecord {
     /// The hosts on which the runner's latest starts failed, one after another. The scheduler prefers any other host.
     pub fn failed_on(&self) -> impl Iterator<Item = HostId> + '_ {
         let never_ran = |start: &&LastStart| {
-            let word = start.exit.reason.split(':').next().unwrap_or_default();
-            START_FAILURES.contains(&word)
+            let prefix = start.exit.reason.split(':').next().unwrap_or_default();
+            START_FAILURES.contains(&prefix)
         };
         self.earlier.iter().rev().take_while(never_ran).map(|start| start.host)
     }
@@ -185,7 +187,8 @@ mod tests {
         (record.shown_state(), record.reason.clone())
     }
 
-    fn restarted(lab: &Lab) -> Vec<String> {
+    /// The reasons of all restart events so far.
+    fn restart_reasons(lab: &Lab) -> Vec<String> {
         let events = lab.changes.events().iter();
         events.filter(|e| e.kind == EventKind::RunnerRestarted).map(|e| e.reason.clone()).collect()
     }
@@ -208,7 +211,7 @@ mod tests {
         assert_eq!((record.state, record.reason.as_str()), (RunnerState::Failed, RESTART_LIMIT));
         assert_eq!((record.restarts, record.exit.as_ref().unwrap().code), (3, Some(7)));
         assert_eq!(
-            restarted(&lab),
+            restart_reasons(&lab),
             [
                 "on-failure: exited with 7; restart 1 of 3 in 1 s",
                 "on-failure: exited with 7; restart 2 of 3 in 2 s",
@@ -284,6 +287,7 @@ mod tests {
     fn p8_leftovers_hold_the_restart_back_until_they_are_gone() {
         let (mut lab, a, _) = lab();
         let runner = lab.launch_policy(RestartPolicy::Always).unwrap();
+        // Leftovers are processes of the runner that its host could not kill.
         let leftovers = vec!["12 sleep".to_owned()];
         let epoch = run(&mut lab, runner, a, Exit { leftovers, ..exit(1) });
         assert_eq!(shown(&lab, runner).0, ShownState::Terminated);
@@ -331,7 +335,7 @@ mod tests {
             "host_fenced",
             "lease_expired; again in 1 s",
         ];
-        assert_eq!(restarted(&lab)[..3], expected_reasons);
+        assert_eq!(restart_reasons(&lab)[..3], expected_reasons);
     }
 
     #[test]

@@ -17,10 +17,12 @@ pub const SCHEDULES_MAX: usize = 1000;
 pub struct ScheduleRecord {
     pub id: String,
     pub project: ProjectName,
+    /// How many runners each launch starts.
     pub count: u32,
     pub name: Option<RunnerName>,
-    /// Without the project's defaults, which are applied when it fires.
+    /// What to run. The project's defaults are not included; they are applied when the schedule fires.
     pub spec: RunnerSpec,
+    /// Whether a launch is refused, instead of queued, when quota or capacity is missing.
     pub no_queue: bool,
     pub created_by: Actor,
     /// A cron expression, or empty for a schedule that fires once.
@@ -35,6 +37,7 @@ pub struct ScheduleRecord {
 }
 
 impl ScheduleRecord {
+    /// The command that launches the schedule's runners, which get these ids.
     pub(crate) fn launch(&self, ids: Vec<RunnerId>) -> Launch {
         Launch {
             project: self.project.clone(),

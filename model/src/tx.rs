@@ -38,6 +38,7 @@ pub(crate) const SEGMENT_EVENTS: u32 = 1024;
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Counters {
     pub(crate) events: u32,
+    /// Counts the places that runners were given in the queue.
     pub(crate) places: u32,
 }
 
@@ -64,6 +65,7 @@ pub(crate) struct Tx<'a> {
     counters: Counters,
     touched: BTreeMap<RowKey, Touched>,
     events: Vec<Arc<RecordedEvent>>,
+    /// Set if this transaction trims the event log: the id of the first event to keep.
     trim_events_before: Option<EventId>,
     committed: bool,
 }
@@ -115,6 +117,7 @@ impl<'a> Tx<'a> {
         }
     }
 
+    /// Whether the request goes into the audit chain: a person sent it, and the cluster keeps a chain.
     fn is_audited(&self) -> bool {
         matches!(self.actor, Actor::User(_)) && audit::is_chain_started(self.state)
     }
@@ -141,6 +144,7 @@ impl<'a> Tx<'a> {
         Epoch { incarnation: self.state.incarnation(), index: self.position.index }
     }
 
+    /// Allocates the next place in the queue of waiting runners.
     pub(crate) fn next_place(&mut self) -> QueuePlace {
         let place = QueuePlace { index: self.position.index, ordinal: self.counters.places };
         self.counters.places = self.counters.places.saturating_add(1);
@@ -173,6 +177,7 @@ impl<'a> Tx<'a> {
         }
     }
 
+    /// Notes a change of a row. If the row was changed before, its original `before` is kept.
     fn touch(&mut self, key: RowKey, touched: Touched) {
         match self.touched.entry(key) {
             btree_map::Entry::Vacant(place) => drop(place.insert(touched)),
@@ -230,11 +235,13 @@ impl<'a> Tx<'a> {
     pub(crate) fn audit_for(&mut self, person: &Actor, command: &Command) {
         if let Some(event) = self.events.last_mut().map(Arc::make_mut) {
             event.actor = person.clone();
-            event.audit = Some(Box::new(AuditRecord::of(command, audit::DONE, true)));
+            let mark_truncation = true;
+            event.audit = Some(Box::new(AuditRecord::of(command, audit::DONE, mark_truncation)));
         }
     }
 
-    fn push(&mut self, kind: EventKind, reason: &str, subject: impl FnOnce(&mut RecordedEvent)) {
+    /// Emits an event. `set_subject` fills in what it is about, such as a project or a runner.
+    fn push(&mut self, kind: EventKind, reason: &str, set_subject: impl FnOnce(&mut RecordedEvent)) {
         let id = EventId {
             incarnation: self.state.incarnation(),
             index: self.position.index,
@@ -255,7 +262,7 @@ impl<'a> Tx<'a> {
             audit: None,
             link: None,
         };
-        subject(&mut event);
+        set_subject(&mut event);
         self.events.push(Arc::new(event));
     }
 
@@ -304,6 +311,7 @@ impl<'a> Tx<'a> {
             });
             event.link = chain.map(|chain| chain.head);
             let (id, time, bytes) = (event.id, event.at, encoded.len() as u64);
+            // The newest segment takes the event if it has room. A segment never mixes chained and unchained events.
             let open = newest.filter(|open| open.count < SEGMENT_EVENTS && open.chain.is_some() == chained);
             let segment = match open {
                 Some(open) => SegmentRecord {
@@ -393,8 +401,8 @@ mod tests {
         tx.trim_events_to(bound);
         tx.commit(&mut lab.changes, &mut Counters::default());
         assert!(lab.state.event_totals().bytes <= bound);
-        let line = lab.changes.trim_events_before().unwrap();
-        let kept = lab.changes.events().iter().filter(|event| event.id >= line).count() as u64;
+        let first_kept = lab.changes.trim_events_before().unwrap();
+        let kept = lab.changes.events().iter().filter(|event| event.id >= first_kept).count() as u64;
         assert_eq!(kept, lab.state.event_totals().count);
     }
 

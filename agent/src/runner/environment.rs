@@ -8,7 +8,7 @@ use stratavore_proto::v1;
 use crate::epoch::Epoch;
 
 /// The `PATH` of commands when the agent itself was started without one.
-const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The terminal type that the agent emulates for commands; the terminals that users attach from all understand it.
 const TERM: &str = "xterm-256color";
@@ -36,8 +36,8 @@ impl BaseEnvironment {
     /// on.
     pub(super) fn of_agent() -> Self {
         let uid = rustix::process::getuid().as_raw();
-        let table = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
-        let account = find_account(&table, uid).unwrap_or_else(|| Account {
+        let passwd = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
+        let account = find_account(&passwd, uid).unwrap_or_else(|| Account {
             name: uid.to_string(),
             home: "/".into(),
             shell: "/bin/sh".into(),
@@ -46,7 +46,7 @@ impl BaseEnvironment {
             std::env::var(name).ok().filter(|value| !value.is_empty()).unwrap_or_else(|| default.to_owned())
         };
         Self {
-            path: inherited("PATH", PATH),
+            path: inherited("PATH", DEFAULT_PATH),
             home: inherited("HOME", &account.home),
             user: inherited("USER", &account.name),
             shell: inherited("SHELL", &account.shell),
@@ -54,7 +54,8 @@ impl BaseEnvironment {
         }
     }
 
-    /// The whole environment of one command, sorted by name; later sources replace earlier ones.
+    /// The whole environment of one command, sorted by name. The launch's variables override the base ones, and the runner's identity
+    /// overrides both.
     pub(super) fn compose(&self, start: &v1::RunnerStart, runner: &str, epoch: Epoch) -> Vec<v1::EnvVar> {
         let mut all = self.variables();
         // The default `COLORTERM` describes the default terminal, so it is dropped if the launch sets `TERM`.

@@ -1,8 +1,9 @@
 //! Detects, at agent startup, which resource limits this host can enforce and how it can *fence* a runner, that is, contain all of its
-//! processes so that they can be killed together. The fence is a cgroup v2 *leaf* (a cgroup for one runner), a PID namespace, or
-//! `weak`, which only tracks descendants.
+//! processes so that they can be killed together. There are three fences. A *leaf* is a cgroup v2 for one runner. The second is a PID
+//! namespace. The `weak` fence only tracks descendants.
 //!
-//! It also builds the fence settings for each runner's *shim*, the process that owns the runner's terminal and applies them.
+//! This file also builds the fence settings (`FenceOrder`) that each runner's *shim* applies. The shim is the process that owns the
+//! runner's terminal.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -51,7 +52,7 @@ pub struct Host {
     v2: Option<PathBuf>,
     /// Controllers that leaves below `v2` have.
     v2_controllers: Vec<String>,
-    /// (controller, directory) of the v1 hierarchies that we may use.
+    /// (controller, directory) of the cgroup v1 hierarchies that the agent may use. The module `v1` is unrelated: it holds protobuf types.
     v1: Vec<(String, PathBuf)>,
     /// The control group that counts the memory of runners.
     memory_group: Option<PathBuf>,
@@ -60,6 +61,7 @@ pub struct Host {
     shared_oom_counter: String,
     /// Whether the agent has CAP_SYS_ADMIN.
     root: bool,
+    /// Whether an unprivileged process may create a user namespace.
     user_namespaces: bool,
 }
 
@@ -76,8 +78,8 @@ impl Host {
         Self::in_cgroup(scope, &membership, may_limit.then_some((std::process::id(), &LIMIT_CONTROLLERS)))
     }
 
-    /// Like [`Self::prepare`], but in the cgroup of the process `owner_pid`, which systemd has created just for runners. They get every
-    /// available controller.
+    /// Like [`Self::prepare`], but in a cgroup that systemd has created just for runners. `owner_pid` is a process in that cgroup. The
+    /// runners get every available controller.
     pub(super) fn delegated(scope: &str, owner_pid: u32) -> Self {
         let membership = fs::read_to_string(format!("/proc/{owner_pid}/cgroup")).unwrap_or_default();
         Self::in_cgroup(scope, &membership, Some((owner_pid, &[])))
@@ -217,6 +219,7 @@ fn control(dir: &Path, file: &str, value: String) -> ControlFile {
     ControlFile { path: path_string(&dir.join(file)), value }
 }
 
+/// The microseconds of CPU time per period that amount to `cpu_milli` thousandths of a CPU.
 fn quota(cpu_milli: u64) -> u64 {
     // The kernel refuses quotas below 1 ms.
     (cpu_milli * CPU_PERIOD_US / 1000).max(1000)
@@ -299,6 +302,7 @@ fn is_writable(base: &Path) -> bool {
     with_probe(base, |_| true)
 }
 
+/// Creates a temporary cgroup below `base`, and returns whether that worked and `check` accepts it.
 fn with_probe(base: &Path, check: impl FnOnce(&Path) -> bool) -> bool {
     let number = PROBES.fetch_add(1, Ordering::Relaxed);
     let probe = base.join(format!("probe-{}-{number}", std::process::id()));
@@ -329,12 +333,13 @@ fn v1_dir(mounts: &str, membership: &str, controller: &str) -> Option<PathBuf> {
     mounts.lines().find_map(|line| path_in_mount(line, path, has_controller))
 }
 
-/// Where `path` of a hierarchy lies in the file system, if this line of mountinfo mounts it.
+/// Where the cgroup `path` lies in the file system, if this line of mountinfo mounts it. `wanted` selects the hierarchy by the mount's
+/// file system type and options.
 fn path_in_mount(line: &str, path: &str, wanted: impl Fn(&str, &str) -> bool) -> Option<PathBuf> {
-    let (mount, kind) = line.split_once(" - ")?;
-    let mut kind = kind.split(' ');
-    let (name, _, options) = (kind.next()?, kind.next()?, kind.next()?);
-    if !wanted(name, options) {
+    let (mount, file_system) = line.split_once(" - ")?;
+    let mut fields = file_system.split(' ');
+    let (kind, _, options) = (fields.next()?, fields.next()?, fields.next()?);
+    if !wanted(kind, options) {
         return None;
     }
     let mut mount = mount.split(' ').skip(3);

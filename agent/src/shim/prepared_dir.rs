@@ -1,6 +1,6 @@
-//! Prepares a runner's directory ahead of its start. It creates, empty, every file that the *shim* (the process that owns the runner's
-//! terminal) needs before it starts the command. Creating a file can wait milliseconds for the file system's journal, whereas opening
-//! an existing one does not.
+//! Prepares a runner's directory ahead of its start. The *shim* is the process that owns the runner's terminal. Every file that it needs
+//! before it starts the command is created here, empty. Creating a file can wait milliseconds for the file system's journal, whereas
+//! opening an existing one does not.
 
 use std::fs::DirBuilder;
 use std::io;
@@ -17,6 +17,7 @@ use super::log::{self, writer::LogWriter};
 /// File system errors; files created up to then remain.
 pub fn make(dir: &Path) -> io::Result<()> {
     DirBuilder::new().mode(0o700).create(dir)?;
+    // These calls are made only for the files that they create.
     super::open_lock(dir)?;
     identity::reserve(dir)?;
     ExitFile::create(dir)?;

@@ -1,16 +1,16 @@
 //! Orders the answers to a program's terminal queries, the escape sequences that ask for things like the cursor position or colours.
 //! This module has no clock and does no I/O.
 //!
-//! The built-in terminal emulator answers some queries immediately. Others are relayed to the real terminal of the *driver*, the
-//! attached client that may type, and are answered a round trip later. Answers must still arrive in query order: programs end their
-//! queries with one that every terminal answers, and treat any query unanswered by then as unsupported.
+//! The built-in terminal emulator answers some queries immediately. Others are relayed to the real terminal of the *driver*, and are
+//! answered a round trip later. The driver is the attached client that may type. Answers must still arrive in query order: programs end
+//! their queries with one that every terminal answers, and treat any query unanswered by then as unsupported.
 
 use std::collections::VecDeque;
 
 use stratavore_proto::v1::AttachQuery;
 use stratavore_screen::Reply;
 
-/// How long answers are held back for a terminal, or for the person who has launched the program to attach.
+/// How long the queue waits for a terminal to answer, or for the person who launched the program to attach.
 const TIMEOUT_MS: u64 = 2_000;
 
 /// The most queries that wait; further ones are dropped.
@@ -38,6 +38,7 @@ pub(super) enum QueryAction {
 /// The queue of queries that have not been answered or relayed yet.
 #[derive(Debug)]
 pub(super) struct Queries {
+    /// The emulator's reply to each query: an `Answer`, a query to `Relay`, or `RelayOr`, which is a query with a fallback answer.
     waiting: VecDeque<Reply>,
     /// The id of the last query that was relayed.
     last_query_id: u64,
@@ -70,6 +71,7 @@ impl Queries {
         self.awaited.filter(|_| !self.waiting.is_empty()).map(|(_, until)| until)
     }
 
+    /// The next action, or `None` if the queue is empty or must wait. `driver` is the current driver.
     pub(super) fn next(&mut self, driver: Driver, now_ms: u64) -> Option<QueryAction> {
         if let Some((awaited_driver, _)) =
             self.awaited.take_if(|(awaited_driver, until)| *awaited_driver != driver || *until <= now_ms)
@@ -155,10 +157,10 @@ mod tests {
 
     #[test]
     fn queries_wait_briefly_for_the_launching_terminal_to_attach() {
-        for (driver, now_ms, then) in [(TERMINAL, 9, "1"), (Driver::Nobody, TIMEOUT_MS, "b")] {
+        for (driver, now_ms, expected) in [(TERMINAL, 9, "1"), (Driver::Nobody, TIMEOUT_MS, "b")] {
             let mut queries = with_queries(true);
             assert_eq!(steps(&mut queries, Driver::Nobody, 0), "a");
-            assert_eq!(steps(&mut queries, driver, now_ms), then);
+            assert_eq!(steps(&mut queries, driver, now_ms), expected);
         }
     }
 }

@@ -1,8 +1,8 @@
 //! The protocol between an agent and a *shim*, the process that owns one runner's terminal: the start request ([`Order`]) on stdin, and
 //! frames on a Unix socket.
 //!
-//! A shim outlives several versions of the agent, so this protocol has its own number and grows by
-//! addition only: prost messages for everything rare, raw bytes behind a kind byte for input and output.
+//! A shim outlives several versions of the agent, so this protocol has its own version number and grows by addition only.
+//! The body of an input or output frame is raw bytes; the rarer frames carry protobuf messages.
 //! A frame is `u32 length (little endian, kind included) | u8 kind | body`.
 //!
 //! An *epoch* is one start of a runner. A *viewer* is a client that is attached to the runner's terminal, and the *driver* is the one
@@ -36,20 +36,25 @@ pub const HEADER_BYTES: usize = 5;
 /// [`kind::REFUSED`].
 pub mod kind {
     pub const HELLO: u8 = 1;
+    /// Subscribes to [`STATUS`] frames.
     pub const WATCH: u8 = 2;
     pub const ATTACH: u8 = 3;
     pub const INPUT: u8 = 4;
     pub const RESIZE: u8 = 5;
     pub const CLOSE_INPUT: u8 = 6;
+    /// Makes this viewer the driver.
     pub const TAKE_DRIVER: u8 = 7;
     pub const STOP: u8 = 8;
+    /// Asks for [`SCREEN_TEXT`].
     pub const SCREEN: u8 = 9;
+    /// Input from a client that is not attached.
     pub const TYPE: u8 = 10;
     /// Tells the shim of an ended runner to exit.
     pub const REAP: u8 = 11;
+    /// Sets a new deadline; answered with [`LEASED`].
     pub const LEASE: u8 = 12;
-    /// `u64 offset | bytes`: input whose bytes the shim counts, so that it can be resent safely. A viewer may send it if its [`READY`]
-    /// frame had a count.
+    /// `u64 offset | bytes`: *counted input*. The shim counts its bytes, so that it can be resent safely. A viewer may send it if its
+    /// [`READY`] frame had a count.
     pub const TYPED: u8 = 13;
     /// As [`TYPE`], once for each request id; answered with [`TAKEN`]. Shims of the first release refuse it.
     pub const TYPE_ONCE: u8 = 14;
@@ -58,11 +63,14 @@ pub mod kind {
 
     pub const WELCOME: u8 = 64;
     pub const STATUS: u8 = 65;
+    /// Answers [`ATTACH`].
     pub const READY: u8 = 66;
+    /// The content of the screen, for a viewer to draw.
     pub const SNAPSHOT: u8 = 67;
     /// `u64 offset | u8 stream | bytes`
     pub const OUTPUT: u8 = 68;
     pub const EXIT: u8 = 69;
+    /// Tells a viewer who the driver is.
     pub const DRIVER: u8 = 70;
     pub const SCREEN_TEXT: u8 = 71;
     pub const DONE: u8 = 72;
@@ -105,8 +113,10 @@ pub struct Order {
     pub runner: String,
     #[prost(message, optional, tag = "2")]
     pub epoch: Option<v1::Epoch>,
+    /// The directory for the files of this epoch.
     #[prost(string, tag = "3")]
     pub dir: String,
+    /// The Unix socket on which the shim listens.
     #[prost(string, tag = "4")]
     pub socket: String,
     /// argv; the agent has resolved an empty command to `$SHELL`.
@@ -123,15 +133,17 @@ pub struct Order {
     pub rows: u32,
     #[prost(uint32, tag = "10")]
     pub cols: u32,
+    /// The pause between the signals of a [`Stop`].
     #[prost(uint64, tag = "11")]
     pub kill_grace_ms: u64,
     #[prost(string, tag = "12")]
     pub boot_id: String,
     #[prost(message, optional, tag = "13")]
     pub fence: Option<FenceOrder>,
-    /// The size of one file of the output log, and below, the number of files kept; 0 means the default.
+    /// The size of one file of the output log; 0 means the default.
     #[prost(uint64, tag = "14")]
     pub log_segment_bytes: u64,
+    /// How many files of the output log are kept; 0 means the default.
     #[prost(uint32, tag = "15")]
     pub log_segments: u32,
     /// Absent: no deadline.
@@ -172,10 +184,10 @@ pub struct SetLease {
     pub lower: bool,
 }
 
-/// How this runner's tree is to be fenced and limited; the shim falls back to what works.
+/// How this runner's process tree is to be fenced and limited; the shim falls back to what works.
 #[derive(Clone, PartialEq, Message)]
 pub struct FenceOrder {
-    /// Leaf of the v2 hierarchy to create; empty = none.
+    /// Leaf of the cgroup v2 hierarchy to create; empty = none.
     #[prost(string, tag = "1")]
     pub cgroup: String,
     /// Whether to use a PID namespace when there is no leaf.
@@ -187,7 +199,7 @@ pub struct FenceOrder {
     /// Control files to write after the leaf exists: (path, value).
     #[prost(message, repeated, tag = "4")]
     pub limits: Vec<ControlFile>,
-    /// v1 directories to create and join: the command enters them before it execs.
+    /// Cgroup v1 directories to create and join: the command enters them before it execs.
     #[prost(string, repeated, tag = "5")]
     pub join: Vec<String>,
     /// File that counts OOM kills (`memory.events` or `memory.oom_control`); empty = unknown.
@@ -320,7 +332,7 @@ pub fn raw_frame(kind: u8, body: &[u8]) -> Vec<u8> {
     out
 }
 
-/// One output frame.
+/// One output frame. Its body is 8 bytes of offset, 1 byte for the stream, and the data.
 #[must_use]
 pub fn output_frame(offset: u64, stream: Stream, data: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(HEADER_BYTES + 9 + data.len());
@@ -341,8 +353,8 @@ pub fn typed_frame(offset: u64, data: &[u8]) -> Vec<u8> {
     out
 }
 
-fn write_header(kind: u8, body: usize, out: &mut Vec<u8>) {
-    let length = u32::try_from(body + 1).unwrap_or(u32::MAX);
+fn write_header(kind: u8, body_len: usize, out: &mut Vec<u8>) {
+    let length = u32::try_from(body_len + 1).unwrap_or(u32::MAX);
     out.extend_from_slice(&length.to_le_bytes());
     out.push(kind);
 }

@@ -31,7 +31,7 @@ impl State {
         }
     }
 
-    /// Whether a runner in this state has ended.
+    /// Whether a runner in this state has ended. A lost runner has not, because it may still be running.
     pub(crate) fn is_ended(self) -> bool {
         matches!(self, Self::Terminated | Self::Failed)
     }

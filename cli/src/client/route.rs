@@ -12,6 +12,7 @@ use super::Dialer;
 #[derive(Debug)]
 pub(crate) enum Route {
     Nodes(Dialer),
+    /// `Access` holds the name of the agent's socket and the runner's credentials.
     Agent(Access),
 }
 
@@ -33,6 +34,7 @@ pub(crate) fn runner_access() -> Option<Access> {
     Access::parse(&std::env::var(access::VARIABLE).ok()?)
 }
 
+/// Connects to the agent and sends the runner's credentials. The listener must be root or this process's user.
 pub(super) async fn to_agent(access: &Access) -> io::Result<UnixStream> {
     let mut stream = UnixStream::connect(Access::address(&access.socket)).await?;
     // Any process can take the socket name while the agent is down, so check the listener's user before sending the credentials.

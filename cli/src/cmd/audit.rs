@@ -83,10 +83,12 @@ pub(crate) async fn run(app: &App, args: AuditArgs) -> Result<ExitCode> {
 
 async fn list(app: &App, filter: AuditFilter) -> Result<ExitCode> {
     let paging = filter.paging;
+    let has_start = filter.range.since.is_some() || filter.after.is_some();
     let first = ListAuditRequest {
         after: history::position(app, filter.after).await?,
         page_size: paging.limit,
-        last: paging.is_backwards(app, filter.range.since.is_some() || filter.after.is_some()),
+        // `last` asks for the newest page instead of the oldest.
+        last: paging.is_backwards(app, has_start),
         before: paging.before(app).await?,
         // The cluster names actors as `KIND/NAME`. Only people's requests are listed, so a bare name must be a user's.
         actor: filter
@@ -97,6 +99,7 @@ async fn list(app: &App, filter: AuditFilter) -> Result<ExitCode> {
         since_unix_ms: filter.range.since_unix_ms(),
         until_unix_ms: unix_ms(filter.until),
     };
+    // A node may return a partial page. Each further request continues from the entries fetched so far.
     let page = Page::fill(paging.limit, async |so_far, page_size| {
         let (after, before) = (so_far.next.or(first.after), so_far.previous.or(first.before));
         let request = ListAuditRequest { after, before, page_size, ..first.clone() };
@@ -112,10 +115,12 @@ async fn list(app: &App, filter: AuditFilter) -> Result<ExitCode> {
 
 async fn verify(app: &App, range: AuditRange) -> Result<ExitCode> {
     let request = VerifyAuditRequest { since_unix_ms: range.since_unix_ms() };
+    let resumed = false;
     let mut stream = app
         .client()?
-        .open(VERIFY_OPERATION, false, async |channel| client::audit(channel).verify_audit(request).await)
+        .open(VERIFY_OPERATION, resumed, async |channel| client::audit(channel).verify_audit(request).await)
         .await?;
+    // The final result for each source of events: the event log, and Postgres.
     let mut checked: Vec<VerifyAuditResponse> = Vec::new();
     let stream_result = loop {
         match stream.message().await {

@@ -1,5 +1,5 @@
 //! The `resources` command, which compares the slots, CPU and memory that each project has reserved with the total of the ready
-//! hosts.
+//! hosts. A slot is a unit of a host's capacity; a runner takes one by default.
 
 use std::process::ExitCode;
 
@@ -15,8 +15,9 @@ use crate::{read, view};
 /// # Errors
 /// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn run(app: &App) -> Result<ExitCode> {
-    let (projects, hosts) =
-        (read::projects(app, "", false).await?, read::hosts(app, false, false).await?.hosts);
+    let (any_name, include_removed, allow_stale) = ("", false, false);
+    let projects = read::projects(app, any_name, allow_stale).await?;
+    let hosts = read::hosts(app, include_removed, allow_stale).await?.hosts;
     let ready = hosts.iter().filter(|host| host.state() == HostState::Ready);
     let offered = ready.map(|host| Resources {
         runners: 0,

@@ -22,11 +22,12 @@ fn words(line: &str) -> Vec<String> {
     words.skip_while(|word| word != "stratavore").take_while(is_argument).collect()
 }
 
+/// Adds to `problems` what is wrong with the examples of `command` and of its visible subcommands.
 fn check(command: &Command, problems: &mut Vec<String>) {
     let name = command.get_bin_name().unwrap_or_else(|| command.get_name());
-    let after = command.get_after_help().or_else(|| command.get_after_long_help());
-    let after = after.map(ToString::to_string).unwrap_or_default();
-    let examples: Vec<_> = after.lines().map(words).filter(|words| !words.is_empty()).collect();
+    let help = command.get_after_help().or_else(|| command.get_after_long_help());
+    let help = help.map(ToString::to_string).unwrap_or_default();
+    let examples: Vec<_> = help.lines().map(words).filter(|words| !words.is_empty()).collect();
     if examples.is_empty() && !command.has_subcommands() {
         problems.push(format!("{name} has no example"));
     }
@@ -35,9 +36,9 @@ fn check(command: &Command, problems: &mut Vec<String>) {
             problems.push(format!("{}: {error}", example.join(" ")));
         } else if command.get_name() != "stratavore" && !example.iter().any(|word| word == command.get_name())
         {
-            // Help may show a step that comes before or after, if it also shows the command itself.
+            // An example may show another command, such as a preceding step, if the help also shows this command.
             problems.extend(
-                (!after.contains(name)).then(|| format!("{name} has only examples of other commands")),
+                (!help.contains(name)).then(|| format!("{name} has only examples of other commands")),
             );
         }
     }

@@ -40,6 +40,7 @@ pub(crate) struct Content {
 /// Reads the whole session as it is stored now. `with_files` includes the agent program's transcript files.
 pub(crate) async fn read(app: &App, session: &Session, with_files: bool) -> Result<Content> {
     let store = Store::new(app, "read the session");
+    // There is one end for each epoch, oldest first. The last one is the end of the conversation.
     let end = conversation::ends(&store, &session.id).await?.pop();
     collect_records(
         &store,
@@ -53,16 +54,17 @@ pub(crate) async fn read(app: &App, session: &Session, with_files: bool) -> Resu
 /// Like [`read`], but first asks the session's host to checkpoint the current files. If the host cannot, the user is told how old the
 /// newest checkpoint is.
 pub(crate) async fn read_fresh(app: &App, session: &Session, with_files: bool) -> Result<Content> {
+    // A `found` session exists only in the store. `closed` means that the host has stored all that it will.
     let host_has_files =
         !matches!(session.state.as_str(), "lost" | "pending" | "found") && !super::summary(session).closed;
-    let failed = if host_has_files && !session.host.is_empty() {
+    let checkpoint_error = if host_has_files && !session.host.is_empty() {
         tunnel::run_on_host(app, session, Purpose::Checkpoint(true)).await.err()
     } else {
         None
     };
     let content = read(app, session, with_files).await?;
     if let Some((_, mark)) =
-        content.checkpoints.last().filter(|_| failed.is_some() || session.state == "lost")
+        content.checkpoints.last().filter(|_| checkpoint_error.is_some() || session.state == "lost")
     {
         let (age, turn) = (view::time::age(mark.at_ms.try_into().unwrap_or(0)), mark.turn);
         view::print_message(&format!(
@@ -80,6 +82,7 @@ pub(crate) async fn read_late(app: &App, session: &Session) -> Result<Vec<Conten
     let parts = conversation::parts(&store, &session.id, ends.last().copied()).await?;
     let mut all = Vec::new();
     for end in ends {
+        // `parts` says how much of each epoch belongs to the conversation. The rest of the epoch is late.
         let resume_offset = parts.iter().find(|part| part.epoch == end.epoch).map_or(0, |part| part.offset);
         all.push(
             collect_records(&store, Records::of(&session.id, vec![end]).skipping(resume_offset), end, false)
@@ -96,6 +99,7 @@ pub(crate) async fn read_until(app: &App, session: &Session, end: Point) -> Resu
     collect_records(&store, Records::until(&store, &session.id, Some(end)).await?, end, false).await
 }
 
+/// Reads all of `records`, which end at `end`. `with_files` includes the agent program's transcript files.
 async fn collect_records(
     store: &Store<'_>,
     mut records: Records,
@@ -106,7 +110,7 @@ async fn collect_records(
     while let Some(record) = records.next(store).await? {
         match record {
             Record::Said { role, text } => content.messages.push(TranscriptMessage { turn, role, text }),
-            Record::Turn(ended) => turn = ended.saturating_add(1),
+            Record::Turn(ended_turn) => turn = ended_turn.saturating_add(1),
             Record::Checkpoint(mark) => content.checkpoints.push((records.place(), *mark)),
             Record::Line { file, text, .. } if with_files => {
                 content.files.entry(file).or_default().extend([&text, "\n"])

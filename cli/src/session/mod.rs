@@ -23,8 +23,8 @@ pub(crate) async fn get(app: &App, name: &str) -> Result<Session> {
     Ok(Box::pin(app.client()?.read(&format!("find session {name}"), call)).await?.session.unwrap_or_default())
 }
 
-/// Like [`get`], but first registers a session in the state `found`. Such a session exists only as files in the session store, for
-/// example after an import or a restore.
+/// Like [`get`], but if the session's state is `found`, this also registers it with the cluster. Such a session exists only as files in
+/// the session store, for example after an import or a restore.
 pub(crate) async fn get_or_adopt(app: &App, name: &str) -> Result<Session> {
     let session = get(app, name).await?;
     if session.state != "found" {
@@ -56,6 +56,7 @@ pub(crate) async fn list(app: &App, mut request: ListSessionsRequest) -> Result<
     }
 }
 
+/// The part of the launch settings that is specific to sessions.
 pub(crate) fn spec(session: &Session) -> SessionSpec {
     session.spec.as_ref().and_then(|spec| spec.session.clone()).unwrap_or_default()
 }
@@ -64,6 +65,7 @@ pub(crate) fn summary(session: &Session) -> SessionSummary {
     session.summary.clone().unwrap_or_default()
 }
 
+/// Which agent program the session runs. An unknown one counts as a plain command.
 pub(crate) fn kind(session: &Session) -> Kind {
     Kind::parse(&spec(session).agent).unwrap_or(Kind::Command)
 }

@@ -1,4 +1,6 @@
 //! Tests of the checks and guarantees that all entries share. `Lab` is an in-memory cluster to which a test applies commands.
+//! A test name that starts with `p4_` refers to rule P4 in docs/protocol.md, and so on. `lab.pass(ms)` advances the clock, and
+//! `lab.v7(ago_ms)` makes a request id (a UUID v7) that was created that long ago.
 
 use super::*;
 use crate::RunnerId;
@@ -15,6 +17,7 @@ fn entry(lab: &Lab, command: Command) -> Entry {
     Entry { actor: admin(), request_id: None, at: lab.now, term: None, command }
 }
 
+/// Stands in for the function that applies an entry, and panics halfway.
 fn panicking(
     state: &mut State,
     _: &mut Changes,
@@ -101,6 +104,7 @@ fn p25_a_retry_gets_the_first_answer_though_its_ids_differ() {
 fn p25_a_retry_of_a_large_launch_gets_its_ids_from_the_runner_rows() {
     let mut lab = Lab::new();
     lab.create_project("web", 500).unwrap();
+    // The shifted numbers are the version and variant bits of a UUID v4, which contains no time.
     let request = Uuid::from_u128(4 << 76 | 2 << 62 | 12345);
     let launch = Command::Launch(lab.launch_command("web", 100));
     let first = lab.apply(admin(), Some(request), launch).reply;
@@ -140,6 +144,7 @@ fn p25_ids_far_from_the_state_time_are_refused() {
 
 #[test]
 fn p25_a_dedup_row_is_small() {
+    // A dedup row stores the reply to a request, for retries.
     let mut lab = Lab::new();
     lab.create_project("web", 500).unwrap();
     for count in [1, dedup::RUNNERS_KEPT, 400] {
@@ -156,11 +161,11 @@ fn p25_a_dedup_row_is_small() {
 #[test]
 fn a_batch_replies_to_each_entry_and_numbers_events_consecutively() {
     let mut lab = Lab::new();
-    let good = CreateProjects::named("web", &lab);
-    let twice = good.clone();
+    let good = create_project_entry("web", &lab);
+    let duplicate = good.clone();
     let nested = entry(&lab, Command::Batch(vec![good.clone()]));
-    let other = CreateProjects::named("other", &lab);
-    let batch = entry(&lab, Command::Batch(vec![good, twice, nested, other]));
+    let other = create_project_entry("other", &lab);
+    let batch = entry(&lab, Command::Batch(vec![good, duplicate, nested, other]));
     let outcome = lab.apply_entry(&batch);
     let Reply::Batch(replies) = &outcome.reply else { panic!("{outcome:?}") };
     let codes: Vec<_> = replies.iter().map(|reply| reply.rejected().map(|r| r.code)).collect();
@@ -169,21 +174,17 @@ fn a_batch_replies_to_each_entry_and_numbers_events_consecutively() {
     assert_eq!(ordinals, [0, 1, 2, 3], "what was refused has events too");
 }
 
-struct CreateProjects;
-
-impl CreateProjects {
-    fn named(name: &str, lab: &Lab) -> Entry {
-        let create = crate::command::CreateProject {
-            name: name.parse().unwrap(),
-            path: "/srv".into(),
-            command: vec![],
-            max_runners: 1,
-            agent: String::new(),
-            max_memory_bytes: 0,
-            time_zone: String::new(),
-        };
-        entry(lab, Command::CreateProject(create))
-    }
+fn create_project_entry(name: &str, lab: &Lab) -> Entry {
+    let create = crate::command::CreateProject {
+        name: name.parse().unwrap(),
+        path: "/srv".into(),
+        command: vec![],
+        max_runners: 1,
+        agent: String::new(),
+        max_memory_bytes: 0,
+        time_zone: String::new(),
+    };
+    entry(lab, Command::CreateProject(create))
 }
 
 #[test]
@@ -238,8 +239,8 @@ fn p22_before_version_6_an_entry_in_a_batch_uses_its_own_timestamp() {
 fn p25_a_refusal_for_clock_skew_gives_cluster_time_and_advice() {
     let mut lab = Lab::new();
     lab.create_project("web", 5).unwrap();
-    let (late, now) = (lab.v7(3 * DAY_MS), lab.state.now());
-    let refused = lab.launch_with_request("web", late).unwrap_err();
+    let (past_id, now) = (lab.v7(3 * DAY_MS), lab.state.now());
+    let refused = lab.launch_with_request("web", past_id).unwrap_err();
     assert_eq!((refused.code, refused.cluster_time), (Code::RequestIdExpired, Some(now)));
     assert!(
         refused.message.contains("this machine's clock") && refused.message.contains("3 days"),
@@ -247,9 +248,9 @@ fn p25_a_refusal_for_clock_skew_gives_cluster_time_and_advice() {
     );
     assert!(refused.next.contains("stratavore cluster clock reset"), "{refused:?}");
     lab.pass(3 * DAY_MS);
-    let early = lab.v7(0);
+    let future_id = lab.v7(0);
     lab.now = now;
-    let refused = lab.launch_with_request("web", early).unwrap_err();
+    let refused = lab.launch_with_request("web", future_id).unwrap_err();
     assert_eq!((refused.code, refused.cluster_time), (Code::BadArgument, Some(now)));
     assert!(refused.message.contains("clock") && refused.message.contains("3 days ahead"), "{refused:?}");
 }

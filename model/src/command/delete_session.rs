@@ -32,11 +32,13 @@ impl CommandHandler for DeleteSession {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let session = known_session(tx.state(), self.session)?.clone();
+        // The owner is the runner that runs the session.
         session.check_no_owner(tx.state())?;
+        // A fork is a session that begins as a copy of another, its origin. The store keeps a session's data under its id, the scope.
         let scope = session.id.to_string();
-        let awaits =
+        let needs_this_session =
             |fork: &&SessionRecord| fork.awaited_origin().is_some_and(|origin| origin.scope == scope);
-        if let Some(fork) = tx.state().sessions().find(awaits) {
+        if let Some(fork) = tx.state().sessions().find(needs_this_session) {
             let message = format!("its fork {} has not started yet, and needs it", fork.name);
             return Err(Rejected::new(
                 Code::SessionOwned,

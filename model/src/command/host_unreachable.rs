@@ -1,6 +1,6 @@
 //! The replicated command `HostUnreachable`, which the leader proposes when a host has not renewed its lease in time (rule P7 in
 //! docs/protocol.md). A runner is lost while the cluster cannot tell whether it runs. A host epoch is the period from a host's admission
-//! until it reboots or is fenced. A fence is the later step that declares the host's runners dead.
+//! until it reboots or is fenced. Fencing is a later step, in which the leader declares the host's runners dead.
 
 use super::report::known_host;
 use crate::command::{CommandHandler, CommandResult, Senders, Success};

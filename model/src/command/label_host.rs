@@ -16,6 +16,7 @@ pub struct LabelHost {
     /// Name or id.
     pub host: String,
     pub set: Labels,
+    /// The keys to remove. A key that is also in `set` stays.
     pub remove: Vec<String>,
 }
 
@@ -35,7 +36,7 @@ impl CommandHandler for LabelHost {
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        // Clone the row only this once: clusters that label their hosts by measurements send this command very often.
+        // Clone the row only this once: a cluster that publishes measurements as host labels sends this command very often.
         let mut host = resolve_host(tx.state(), &self.host)?.clone();
         let id = host.id;
         let mut changed = false;
@@ -94,13 +95,13 @@ mod tests {
         assert_eq!(*labels, Labels::from([("zone".into(), "y".into())]));
         assert!(lab.user(label(&[("bad key", "y")], &[])).is_err());
         // A label that is both set and removed in one command stays; nothing changes, so there is no event.
-        let labelled = |lab: &Lab| {
+        let label_events = |lab: &Lab| {
             lab.changes.events().iter().filter(|event| event.kind == EventKind::HostLabeled).count()
         };
-        let before = labelled(&lab);
+        let before = label_events(&lab);
         lab.user(label(&[("zone", "y")], &["zone", "gpu"])).unwrap();
-        assert_eq!((lab.state.host(host).unwrap().labels.len(), labelled(&lab)), (1, before));
+        assert_eq!((lab.state.host(host).unwrap().labels.len(), label_events(&lab)), (1, before));
         lab.user(label(&[], &["zone"])).unwrap();
-        assert_eq!((lab.state.host(host).unwrap().labels.len(), labelled(&lab)), (0, before + 1));
+        assert_eq!((lab.state.host(host).unwrap().labels.len(), label_events(&lab)), (0, before + 1));
     }
 }

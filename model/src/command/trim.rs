@@ -27,7 +27,7 @@ pub struct EventRetention {
     pub bytes: u64,
 }
 
-/// Proposed by the leader every minute or so, and when a bound is near.
+/// Proposed by the leader every minute or so, and at once when [`Trim::is_due`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Trim {
     /// The monotonic time since this leader's last trim, or 0 for its first. The clock `age` advances by at most 24 times as much
@@ -49,7 +49,7 @@ const ENDED_MS: u64 = 7 * DAY_MS;
 pub const ENDED_KEPT: usize = 10_000;
 
 /// Used, revoked and expired tokens stay listed this long.
-const TOKEN_MS: u64 = DAY_MS;
+const TOKEN_KEPT_MS: u64 = DAY_MS;
 
 /// Removed hosts stay listed this long; their keys are kept permanently.
 const HOST_MS: u64 = 7 * DAY_MS;
@@ -109,13 +109,14 @@ impl Trim {
     }
 }
 
-/// Removes dedup rows that are older than a day or beyond `rows_kept`, and raises the floor (rule P25). Nothing else raises it.
+/// Removes dedup rows that are older than `WINDOW_MS` (a day) or beyond `rows_kept`, and raises the floor (rule P25). Nothing else
+/// raises it.
 fn trim_dedup(tx: &mut Tx<'_>, age: Millis, rows_kept: usize) {
-    let window = age.minus(WINDOW_MS);
-    let mut floor = tx.state().clock().dedup_floor.max(window);
+    let window_start = age.minus(WINDOW_MS);
+    let mut floor = tx.state().clock().dedup_floor.max(window_start);
     for _ in 0..REMOVED_MAX {
         let Some(row) = tx.state().oldest_dedup() else { break };
-        if row.sort_time() >= window && tx.state().dedup_rows() <= rows_kept {
+        if row.sort_time() >= window_start && tx.state().dedup_rows() <= rows_kept {
             break;
         }
         // Once this row is gone, a retry of it would look like a new request, so the floor must be above its id.
@@ -129,9 +130,10 @@ fn trim_dedup(tx: &mut Tx<'_>, age: Millis, rows_kept: usize) {
 
 fn trim_runners(tx: &mut Tx<'_>, age: Millis) {
     let surplus = tx.state().ended().len().saturating_sub(ENDED_KEPT);
+    // `ended()` yields the end time and the id of each ended runner, oldest first.
     let oldest = tx.state().ended().take(REMOVED_MAX).enumerate();
     let oldest = oldest.take_while(|(_, (ended, _))| is_exported(tx.state(), *ended));
-    let gone = oldest.take_while(|(at, (ended, _))| *at < surplus || *ended < age.minus(ENDED_MS));
+    let gone = oldest.take_while(|(rank, (ended, _))| *rank < surplus || *ended < age.minus(ENDED_MS));
     let gone: Vec<_> = gone.map(|(_, (_, id))| id).collect();
     for id in gone {
         tx.remove(RowKey::Runner(id));
@@ -141,19 +143,20 @@ fn trim_runners(tx: &mut Tx<'_>, age: Millis) {
 /// Whether a runner that ended at this time has been exported to Postgres, or there is no Postgres. The export reads the runner's row, so
 /// the row must stay until then (rule P26).
 fn is_exported(state: &State, ended: Millis) -> bool {
+    // `history.at` is the time up to which the export is complete. With a `relay`, the history is kept by the nodes and not in Postgres.
     let exported = state.history().filter(|history| history.relay.is_none());
     exported.is_none_or(|history| ended < history.at)
 }
 
 fn trim_tokens(tx: &mut Tx<'_>, age: Millis) {
-    let over = |token: &&TokenRecord| {
+    let is_old = |token: &&TokenRecord| {
         let since = match token.state {
             TokenState::Unused => token.expires_at,
             TokenState::Used { at, .. } | TokenState::Revoked { at } => at,
         };
-        since < age.minus(TOKEN_MS)
+        since < age.minus(TOKEN_KEPT_MS)
     };
-    let gone: Vec<_> = tx.state().tokens().filter(over).map(|token| token.id).collect();
+    let gone: Vec<_> = tx.state().tokens().filter(is_old).map(|token| token.id).collect();
     for id in gone {
         tx.remove(RowKey::Token(id));
     }
@@ -161,14 +164,14 @@ fn trim_tokens(tx: &mut Tx<'_>, age: Millis) {
 
 /// A removed host's row is deleted when no runner refers to it any more.
 fn trim_hosts(tx: &mut Tx<'_>, age: Millis) {
-    let old = |host: &&HostRecord| host.state == HostState::Removed && host.since < age.minus(HOST_MS);
-    let old: BTreeSet<_> = tx.state().hosts().filter(old).map(|host| host.id).collect();
+    let is_old = |host: &&HostRecord| host.state == HostState::Removed && host.since < age.minus(HOST_MS);
+    let old: BTreeSet<_> = tx.state().hosts().filter(is_old).map(|host| host.id).collect();
     if old.is_empty() {
         return;
     }
-    let named: BTreeSet<_> =
+    let referenced: BTreeSet<_> =
         tx.state().runners().flat_map(|runner| [runner.host, runner.pinned]).flatten().collect();
-    for id in old.difference(&named) {
+    for id in old.difference(&referenced) {
         tx.remove(RowKey::Host(*id));
     }
 }
@@ -286,6 +289,7 @@ mod tests {
     #[test]
     fn p25_p26_repeated_trims_remove_everything_over_the_limits() {
         let mut lab = Lab::new();
+        // Checking the whole state after every entry would be too slow here.
         lab.checked = false;
         lab.create_project("web", 100_000).unwrap();
         for _ in 0..(2 * REMOVED_MAX + SURPLUS_MIN) / LAUNCH_COUNT_MAX {
@@ -310,6 +314,7 @@ mod tests {
         assert_eq!(lab.state.digest(), lab.state.recomputed_digest());
     }
 
+    /// Launches a runner a minute later, and returns the request id.
     fn minute_later(lab: &mut Lab) -> uuid::Uuid {
         lab.pass(60_000);
         let id = lab.v7(0);
@@ -329,8 +334,8 @@ mod tests {
         lab.system(Command::Trim(Trim { elapsed_ms: 0, events })).unwrap();
         let after = lab.state.event_totals().count;
         assert_eq!(before - after, 1024);
-        let line = lab.changes.trim_events_before().unwrap();
-        let kept = lab.changes.events().iter().filter(|event| event.id >= line).count() as u64;
+        let first_kept = lab.changes.trim_events_before().unwrap();
+        let kept = lab.changes.events().iter().filter(|event| event.id >= first_kept).count() as u64;
         assert_eq!(kept, after);
     }
 

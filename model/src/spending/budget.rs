@@ -3,8 +3,8 @@
 //!
 //! A budget's scope names whose spending it counts, such as `global` or `project:NAME`. Its window is the current period. A grant is a part
 //! of a budget that a host may spend without asking again. A meter is the row with the usage and grants of one epoch (one start) of a
-//! session. A parked session has released its host, and resumes later. `god` is an operator's reason for exempting a runner from quotas and
-//! budgets, and is empty for other runners.
+//! session. A parked session has released its host, and resumes later. An operator can exempt a runner from quotas and budgets. Its `god`
+//! field then holds the reason, and is otherwise empty.
 
 use std::fmt;
 
@@ -23,13 +23,15 @@ use crate::state::State;
 use crate::time::Millis;
 use crate::tx::Tx;
 
-/// The scope of all sessions. The others are `project:NAME`, `file:PROJECT`, `user:NAME` and `session:ID`.
+/// The scope of all sessions. The others are `project:NAME`, `file:PROJECT`, `user:NAME` and `session:ID`. The `file:` scope holds
+/// the budget that the project's `.stratavore.yaml` sets.
 pub const GLOBAL: &str = "global";
 /// The largest budget: a billion dollars in millionths. All JSON parsers represent this number exactly.
 pub(crate) const AMOUNT_MAX: u64 = 1_000_000_000_000_000;
 /// The percentages of a budget at which a warning event is emitted.
 const WARNINGS: [u32; 2] = [75, 90];
 
+/// Defines enums whose variants convert to and from fixed words.
 macro_rules! words {
     ($($(#[$doc:meta])* $name:ident { $($variant:ident $word:literal),* })*) => {
         $($(#[$doc])*
@@ -91,11 +93,12 @@ pub struct Budget {
     pub scope: String,
     pub period: Period,
     pub unit: Unit,
+    /// The limit per period. It is in `unit`, like the other amounts.
     pub amount: u64,
     pub action: Action,
     pub time_zone: String,
     pub window: Window,
-    /// The log entry that began the window. Grants from before it are invalid.
+    /// The position of the log entry that began the window. Grants from before it are invalid.
     pub opened: Epoch,
     pub spent: u64,
     /// The sum of what is left of its grants.
@@ -111,6 +114,7 @@ pub struct Budget {
 pub struct Allowance {
     pub unit: Unit,
     pub left: u64,
+    /// The end of the budget's window.
     pub until: Millis,
     /// Whether the host should return the grant, because another session needs it.
     pub recalled: bool,
@@ -132,6 +136,7 @@ impl Budget {
         self.amount.saturating_sub(self.spent)
     }
 
+    /// The amount that is neither spent nor granted.
     pub(super) const fn free(&self) -> u64 {
         self.unspent().saturating_sub(self.granted)
     }
@@ -141,6 +146,7 @@ impl Budget {
         if self.wanted <= self.unspent() { self.wanted } else { 0 }
     }
 
+    /// Whether the grant is from this budget's current window.
     pub(super) fn issued(&self, grant: &Grant) -> bool {
         grant.opened == self.opened && grant.budget == self.key()
     }
@@ -171,6 +177,7 @@ impl Budget {
         events
     }
 
+    /// Emits an event about a budget. It belongs to a project if the scope names one.
     pub(crate) fn event(scope: &str, tx: &mut Tx<'_>, kind: EventKind, reason: &str) {
         let project = scope.strip_prefix("project:").or_else(|| scope.strip_prefix("file:"));
         match project.and_then(|name| name.parse().ok()) {
@@ -225,11 +232,12 @@ pub(crate) fn update_budget_time_zones(tx: &mut Tx<'_>, project: &ProjectName, f
     if zone == former {
         return;
     }
-    let follows =
-        |it: &&Budget| it.time_zone == former && project_of(state, &it.scope).as_ref() == Some(project);
+    let follows_project = |budget: &&Budget| {
+        budget.time_zone == former && project_of(state, &budget.scope).as_ref() == Some(project)
+    };
     let moved: Vec<_> = budgets(state, None)
-        .filter(follows)
-        .map(|it| Budget { time_zone: zone.into(), ..it.clone() })
+        .filter(follows_project)
+        .map(|budget| Budget { time_zone: zone.into(), ..budget.clone() })
         .collect();
     moved.into_iter().for_each(|budget| tx.put(Spending::Budget(budget).into()));
 }
@@ -252,6 +260,7 @@ impl Meter {
         scopes_of(&self.project, &self.person, self.session)
     }
 
+    /// Every budget that counts this meter's spending. A session inherits the `session:` scopes of its ancestors.
     pub(super) fn budgets<'a>(&self, state: &'a State) -> Vec<&'a Budget> {
         let runner = self.runner.and_then(|id| state.runner(id));
         let file = runner.filter(|runner| runner.spec.has_file_budget()).map(|_| file_scope(&self.project));
@@ -317,6 +326,7 @@ pub(crate) fn check_launch(
     else {
         return Ok(());
     };
+    // With a subscription, requests cost no dollars, so only a budget of tokens can refuse the launch.
     let may_have_subscription = || {
         let secrets = secret::variables(tx.state(), person, project);
         secrets.keys().any(|name| name.starts_with("CLAUDE_CODE_OAUTH_TOKEN"))
@@ -329,11 +339,11 @@ pub(crate) fn check_launch(
     };
     let scopes = scopes(project.as_str(), person, session.id);
     // Ignore the budget from `.stratavore.yaml` if that file now has a higher limit, because this launch then raises the budget.
-    let in_file = spec.file.as_ref().map_or(0, |file| file.tokens_per_day);
+    let file_limit = spec.file.as_ref().map_or(0, |file| file.tokens_per_day);
     let file = budgets(tx.state(), Some(&file_scope(project.as_str())));
     let scopes = scopes.into_iter().chain(spec.inherited_scopes());
     let all = scopes.flat_map(|scope| budgets(tx.state(), Some(&scope)));
-    all.chain(file.filter(|budget| (1..=budget.amount).contains(&in_file))).find(refuses).map_or(
+    all.chain(file.filter(|budget| (1..=budget.amount).contains(&file_limit))).find(refuses).map_or(
         Ok(()),
         |budget| {
             let next = "`stratavore budget status` shows when it renews, `stratavore budget set` raises it";

@@ -7,6 +7,9 @@ use stratavore_raft::ReadError;
 use crate::api::Api;
 use crate::api::error::ApiError;
 
+/// Stands for a node id when any voter may become the leader.
+const ANY_VOTER: u64 = 0;
+
 impl Api {
     /// Transfers leadership to `node`, or to any voter if it is 0, and returns the new leader. If this node is not the leader, it
     /// forwards the request.
@@ -27,7 +30,7 @@ impl Api {
     /// # Errors
     /// Fails like [`Self::hand_over_anywhere`], and also if this node is not the leader.
     pub(super) async fn hand_over_here(&self, node: u64) -> Result<u64, ApiError> {
-        let to = (node != 0).then_some(NodeId(node));
+        let to = (node != ANY_VOTER).then_some(NodeId(node));
         if let Some(to) = to {
             check_voter(&self.voters(), to)?;
             if to == self.node && self.raft.metrics().leader == Some(self.node) {
@@ -44,13 +47,14 @@ impl Api {
     /// # Errors
     /// Fails if there is no quorum, an even number would remain, or the transfer fails.
     pub(super) async fn prepare_removal(&self, node: NodeId, allow_even: bool) -> Result<(), ApiError> {
+        // Decide on an up-to-date state, which a quorum has confirmed.
         self.confirm_read().await?;
         let members: Vec<NodeId> =
             self.raft.read(|state| state.nodes().filter(|node| !node.removed).map(|node| node.id).collect());
-        check_votes(&self.voters(), &members, node, allow_even)?;
+        check_odd_voters_remain(&self.voters(), &members, node, allow_even)?;
         let leads = self.raft.metrics().leader == Some(node);
         if leads && members.len() > 1 {
-            self.hand_over_anywhere(0).await?;
+            self.hand_over_anywhere(ANY_VOTER).await?;
         }
         Ok(())
     }
@@ -70,7 +74,7 @@ fn check_voter(voters: &[NodeId], node: NodeId) -> Result<(), Rejected> {
 
 /// Refuses a removal that would leave an even number of voters. If there is a learner, it replaces the voter, and the number stays the
 /// same (rule P21 in docs/protocol.md).
-fn check_votes(
+fn check_odd_voters_remain(
     voters: &[NodeId],
     members: &[NodeId],
     leaving: NodeId,
@@ -90,8 +94,8 @@ fn check_votes(
         "{remaining} voters would be left, which survive no more failures than {}, so one would lose its vote",
         remaining - 1
     );
-    let next = "let another node join first (stratavore token create --role node), or give --allow-even";
-    Err(Rejected::new(Code::BadArgument, message, next))
+    let advice = "let another node join first (stratavore token create --role node), or give --allow-even";
+    Err(Rejected::new(Code::BadArgument, message, advice))
 }
 
 #[cfg(test)]
@@ -106,7 +110,7 @@ mod tests {
     fn p21_a_voter_leaves_when_another_takes_its_place_or_the_even_number_is_wanted() {
         let check = |voters: &[u64], learners: &[u64], leaving, allow_even| {
             let members = nodes(&[voters, learners].concat());
-            check_votes(&nodes(voters), &members, NodeId(leaving), allow_even).is_ok()
+            check_odd_voters_remain(&nodes(voters), &members, NodeId(leaving), allow_even).is_ok()
         };
         assert!(!check(&[1, 2, 3], &[], 3, false), "two voters would be left");
         assert!(check(&[1, 2, 3], &[], 3, true));

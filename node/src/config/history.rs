@@ -15,7 +15,7 @@ const KEEP_DAYS_MAX: u64 = 366;
 
 /// A few segments of the event log. With less, the events being written would alone reach the limit.
 const BACKLOG_BYTES_MIN: u64 = 1 << 20;
-/// Every node keeps the backlog on its disk.
+/// Every node keeps the backlog, the events that wait for delivery, on its disk.
 const BACKLOG_BYTES_MAX: u64 = 1 << 40;
 
 /// Section `history`.
@@ -26,8 +26,9 @@ pub struct History {
     pub keep_events: u64,
     /// The most days for which an event is kept.
     pub keep_days: u64,
-    /// Events are kept for at least this long before the last one that was copied to Postgres. If Postgres
-    /// loses recent transactions in a failover, they can then be copied again (rule P27 in docs/protocol.md).
+    /// Events that Postgres already has are still kept if they are at most this much older than the last
+    /// copied event. They can then be copied again if Postgres loses recent transactions in a failover
+    /// (rule P27 in docs/protocol.md).
     pub recovery_window_seconds: u64,
     /// The most bytes of events that may wait for delivery to Postgres or, without Postgres, to RabbitMQ.
     /// Half of this raises an alarm, and at three quarters launches are refused (rule P26).

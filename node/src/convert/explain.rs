@@ -7,11 +7,12 @@ use stratavore_scheduler::{HostVerdict, View};
 
 use crate::convert::runner;
 
+/// `now` is this node's time. The replicated clock, `state.now()`, is used instead if it is later.
 pub(crate) fn to_proto(record: &RunnerRecord, state: &State, now: Millis) -> v1::ExplainRunnerResponse {
     let explanation = stratavore_scheduler::explain(&View::of(state), record.id, now.max(state.now()));
     let (summary, advice, hosts, queue_position) =
         explanation.map(|why| (why.summary, why.advice, why.hosts, why.queue_position)).unwrap_or_default();
-    let host = |verdict: HostVerdict| v1::HostVerdict {
+    let verdict_to_proto = |verdict: HostVerdict| v1::HostVerdict {
         host: verdict.name,
         feasible: verdict.feasible,
         reasons: verdict.reasons,
@@ -21,7 +22,7 @@ pub(crate) fn to_proto(record: &RunnerRecord, state: &State, now: Millis) -> v1:
         runner: Some(runner::to_proto(record, state)),
         summary,
         advice,
-        hosts: hosts.into_iter().map(host).collect(),
+        hosts: hosts.into_iter().map(verdict_to_proto).collect(),
         queue_position,
     }
 }

@@ -13,7 +13,8 @@ use stratavore_proto::{AGENT_PROTOCOL_MAX, frame};
 
 use crate::convert::{id, runner};
 
-/// Limit on all lines of one frame; the envelope and the lengths fit into the rest.
+/// The most bytes that the lines of one frame may take together. The rest of the frame is left for the
+/// enclosing message and the length prefixes.
 const LINES_BYTES_MAX: usize = frame::FRAME_BYTES_MAX - 64 * 1024;
 
 /// The intervals of the periodic messages between agents and nodes.
@@ -30,7 +31,8 @@ fn millis(period: Duration) -> u64 {
 }
 
 /// Builds the line for one runner. `with_start` adds the start request, which is needed only if the agent
-/// does not have it yet.
+/// does not have it yet. An epoch is a position in the Raft log: `wanted.epoch` identifies one start of the
+/// runner, and `host_epoch` the period for which the cluster has admitted the host.
 pub(crate) fn line(
     state: &State,
     wanted: &DesiredRunner,
@@ -40,20 +42,21 @@ pub(crate) fn line(
     let mut line = v1::DesiredRunner {
         runner: wanted.runner.to_string(),
         epoch: Some(id::epoch(wanted.epoch)),
+        // `rev` numbers the host's reports about this start, so it is 0 until the first one.
         ran: state.runner(wanted.runner).is_some_and(|record| record.rev > 0),
         ..Default::default()
     };
     match &wanted.want {
         DesiredWant::Run => {
             line.want = v1::Want::Run as i32;
-            let grace = state.cluster().map_or(0, |cluster| cluster.lease.kill_grace_ms);
+            let kill_grace_ms = state.cluster().map_or(0, |cluster| cluster.lease.kill_grace_ms);
             line.start = state
                 .runner(wanted.runner)
                 .filter(|_| with_start)
-                .map(|record| runner::start(record, state, host_epoch, grace));
+                .map(|record| runner::start(record, state, host_epoch, kill_grace_ms));
             // After a restore, the cluster cannot verify a host's claim to run a runner from before the
             // restore. So the host gets the runner's lease settings, but not its command, environment or
-            // session, which may hold secrets.
+            // session, which may hold secrets. Every restore raises the incarnation.
             if let Some(start) =
                 line.start.as_mut().filter(|_| wanted.epoch.incarnation < state.incarnation())
             {
@@ -70,12 +73,14 @@ pub(crate) fn line(
     line
 }
 
-/// Splits `lines` into frames that all carry `index`. Every frame but the last has `more` set.
+/// Splits `lines` into frames. Every frame but the last has `more` set. `index` is the log position at which
+/// the lines were read from the state, and `full` says that they are the host's complete list.
 pub(crate) fn chunks(lines: Vec<v1::DesiredRunner>, index: Epoch, full: bool) -> Vec<v1::Desired> {
     let empty = || v1::Desired { index: Some(id::epoch(index)), full, runners: Vec::new(), more: false };
     let mut frames = vec![empty()];
     let mut bytes = 0;
     for line in lines {
+        // The extra bytes allow for the line's protobuf tag and length prefix.
         let length = line.encoded_len() + 8;
         if bytes + length > LINES_BYTES_MAX && bytes > 0 {
             frames.push(empty());
@@ -135,6 +140,7 @@ pub(crate) fn gateways(state: &State, host: HostId) -> Vec<v1::NodeAddress> {
     nodes
 }
 
+/// The rendezvous hash of a host and a node. The host prefers the node with the highest one.
 fn weight(host: HostId, node: u64) -> [u8; 32] {
     Sha256::new().chain_update(host.as_str()).chain_update(node.to_be_bytes()).finalize().into()
 }

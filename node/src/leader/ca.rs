@@ -11,12 +11,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::leader::Term;
 
-/// The CA is replaced when two checks in a row find that due. The interval is longer than a removed node
-/// keeps its open connections, over which it could ask for the state.
+/// The CA is replaced only when two checks in a row find a replacement due. Within this interval a removed
+/// node loses its open connections, over which it could ask for the state.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns `ca_lost_at`, which identifies the removal that exposed the CA's key, if a new CA is needed and
-/// none of the Raft `members` is a removed node.
+/// If a new CA is needed and none of the Raft `members` is a removed node, returns `ca_lost_at`. That is the
+/// log index of the removal that exposed the CA's key.
 fn pending_rotation(state: &State, mut members: impl Iterator<Item = NodeId>) -> Option<u64> {
     let lost_at = state.cluster()?.ca_lost_at;
     let is_registered = |node: NodeId| state.node(node).is_some_and(|node| !node.removed);
@@ -32,17 +32,18 @@ pub(crate) async fn run(term: Term, stop: CancellationToken) {
             () = tokio::time::sleep(CHECK_INTERVAL) => {}
         }
         let members = term.raft.membership().members;
-        let now = term.raft.read(|state| pending_rotation(state, members.iter().map(|member| member.node)));
-        if let Some(lost_at) = now.filter(|_| now == previous) {
+        let due = term.raft.read(|state| pending_rotation(state, members.iter().map(|member| member.node)));
+        if let Some(lost_at) = due.filter(|_| due == previous) {
             rotate_ca(&term, lost_at).await;
         }
-        previous = now;
+        previous = due;
     }
 }
 
 async fn rotate_ca(term: &Term, lost_at: u64) {
     let Some(cluster) = term.raft.read(|state| state.cluster().map(|cluster| cluster.id)) else { return };
-    let ca = match Ca::generate(cluster.as_str(), term.now().0 / 1000) {
+    let now_seconds = term.now().0 / 1000;
+    let ca = match Ca::generate(cluster.as_str(), now_seconds) {
         Ok(ca) => ca,
         Err(error) => return tracing::error!(%error, "the cluster's CA cannot be changed"),
     };

@@ -1,6 +1,6 @@
-//! Computes how often a host without runners must renew its lease, the time for which the leader counts it as
-//! alive (rule P5 in docs/protocol.md). In a large cluster such idle hosts renew less often, which lowers the
-//! leader's load. Their leases are as long as those of other hosts.
+//! Computes how often a host without runners must renew its lease. A lease is the time for which the leader
+//! counts a host as alive (rule P5 in docs/protocol.md). In a large cluster idle hosts renew less often, which
+//! lowers the leader's load. Their leases are as long as those of other hosts.
 
 use stratavore_model::{HostId, LeaseSettings, State};
 
@@ -11,8 +11,8 @@ pub(super) fn renew_ms(state: &State, host: HostId, per_second: u32) -> u32 {
     u32::try_from(period_ms(&cluster.lease, state.hosts_present() as u64, per_second)).unwrap_or(0)
 }
 
-/// The period is only as long as the cluster's size requires, because a host that renews seldom notices later
-/// that its node has died.
+/// The renewal period of idle hosts, or 0 for the normal one. It is only as long as the cluster's size
+/// requires, because a longer period makes a host slower to notice that its node has died.
 fn period_ms(lease: &LeaseSettings, hosts: u64, per_second: u32) -> u64 {
     // Leave enough of the lease for two unanswered renewals and for connecting to another node (rule P17).
     let reserve = (lease.ttl_ms / 3).max(lease.renew_ms * 5 / 2);

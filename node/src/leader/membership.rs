@@ -43,17 +43,21 @@ pub enum MembershipChange {
         node: NodeId,
         address: String,
     },
+    /// Update the member's Raft address.
     Address {
         node: NodeId,
         address: String,
     },
+    /// Make exactly these members the voters.
     Voters(BTreeSet<NodeId>),
+    /// Remove this learner.
     Drop(NodeId),
     /// This node was removed, and must transfer leadership before it can leave.
     HandOver,
 }
 
 impl Members {
+    /// The node's registered address. `None` means that the node should not be in the cluster.
     fn address_of(&self, node: NodeId) -> Option<&String> {
         self.registered.iter().find(|(id, _)| *id == node).map(|(_, address)| address)
     }
@@ -100,8 +104,8 @@ impl Members {
         let learners =
             self.caught_up.iter().filter(|node| !voters.contains(node) && self.address_of(**node).is_some());
         let mut candidates: Vec<NodeId> = staying.chain(learners.copied()).collect();
+        // Move this node to the front. The sort is stable, so current voters stay before the learners.
         candidates.sort_by_key(|node| *node != self.me);
-        // The sort is stable: current voters come before the learners.
         let count = candidates.len().min(VOTERS_MAX);
         candidates.truncate(if count.is_multiple_of(2) { count.saturating_sub(1) } else { count });
         let target: BTreeSet<NodeId> = candidates.into_iter().collect();
@@ -150,7 +154,7 @@ impl Membership {
         }
     }
 
-    /// One check and at most one step; returns how long to sleep if nothing is applied meanwhile.
+    /// Compares once, and makes at most one change. Returns how long to sleep if no entry is applied meanwhile.
     async fn round(&self) -> Duration {
         let raft = &self.term.raft;
         let view = raft.membership();
@@ -167,7 +171,7 @@ impl Membership {
             return if waiting { BUSY_INTERVAL } else { IDLE_INTERVAL };
         };
         tracing::info!(?step, "membership changes");
-        let done = match step {
+        let result = match step {
             MembershipChange::Learner { node, address } => raft.add_learner(&view, node, address).await,
             MembershipChange::Address { node, address } => raft.set_address(&view, node, address).await,
             MembershipChange::Voters(voters) => raft.set_voters(&view, voters).await,
@@ -178,7 +182,7 @@ impl Membership {
                 .map(drop)
                 .map_err(|error| MembershipError::Failed(error.to_string())),
         };
-        if let Err(error) = done {
+        if let Err(error) = result {
             tracing::info!(%error, "the membership change failed; retrying");
         }
         BUSY_INTERVAL
@@ -189,6 +193,7 @@ impl Membership {
 mod tests {
     use super::*;
 
+    /// The members as node 1 sees them when it leads.
     fn snapshot(voters: &[u64], learners: &[u64], registered: &[u64], caught_up: &[u64]) -> Members {
         let address = |id: u64| format!("10.0.0.{id}:50053");
         let member = |voter| {

@@ -3,6 +3,9 @@
 //! receives reports about them and lease renewals, and opens streams for people who view a runner's terminal
 //! or logs.
 //!
+//! In the diagram, lower-case names are modules and capitalised names are messages. `ingest` proposes the
+//! agent's reports to Raft and then acknowledges them, and a `Grant` answers a lease renewal.
+//!
 //! ```text
 //!  agent == QUIC ==> endpoint -> handshake -> link --+--> ingest ---> propose Report ---> ObservedAck
 //!                                    |                  +--> leader::liveness (renewals) --> Grant
@@ -44,9 +47,13 @@ pub(crate) const LINKS_MAX: usize = 20_000;
 pub(crate) mod close {
     pub(crate) const ENDED: u32 = 0;
     pub(crate) const REFUSED: u32 = 1;
+    /// The host was removed from the cluster, or its key is not admitted.
     pub(crate) const REMOVED: u32 = 2;
+    /// The host has opened a newer connection.
     pub(crate) const REPLACED: u32 = 3;
+    /// The node is stopping, or is rebuilding its state.
     pub(crate) const STOPPING: u32 = 4;
     pub(crate) const TOO_SLOW: u32 = 5;
+    /// The agent has violated the protocol.
     pub(crate) const PROTOCOL: u32 = 6;
 }

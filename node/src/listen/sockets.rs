@@ -11,9 +11,12 @@ use crate::program::exit::Failure;
 /// Where a node listens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Addresses {
+    /// For the API.
     pub grpc: SocketAddr,
+    /// For the agents of hosts.
     pub quic: SocketAddr,
     pub raft: SocketAddr,
+    /// For newcomers to the cluster, which have no certificate yet.
     pub join: SocketAddr,
     pub metrics: Option<SocketAddr>,
 }
@@ -29,7 +32,7 @@ pub(crate) struct Sockets {
 
 impl Sockets {
     /// # Errors
-    /// A taken port, with its flag and key.
+    /// A port is taken. The error names the command-line flag and the configuration key that set it.
     pub(crate) fn bind(binds: &Binds) -> Result<Self, Failure> {
         Ok(Self {
             grpc: listen::tcp(listen::GRPC, binds.grpc)?,

@@ -81,6 +81,7 @@ impl IntoResponse for Page {
 
 /// Verifies the ticket of a link, or returns the page that says why it cannot be used.
 fn verify_link(api: &Api, ticket: &str) -> Result<VerifiedTicket, Page> {
+    // The buttons in a message carry tickets too, but those are not valid as links.
     match api
         .raft
         .read(|state| VerifiedTicket::verify(state, ticket))
@@ -97,10 +98,11 @@ fn verify_link(api: &Api, ticket: &str) -> Result<VerifiedTicket, Page> {
 /// Fetches the open question with the permissions of the person who was notified. Also returns its full text, or `None` if only the
 /// beginning is available.
 async fn fetch(api: &Api, verified: &VerifiedTicket) -> Result<(v1::Question, Option<String>), Page> {
+    // The person has no connection here, so the hash of the public key (`spki`) is a placeholder.
     let caller = Peer { actor: Actor::User(verified.channel.owner.clone()), spki: [0; 32] };
-    let who = api.authorize::<Operate>(&caller, "get_question").await?;
+    let authorized = api.authorize::<Operate>(&caller, "get_question").await?;
     let request = v1::GetQuestionRequest { question: verified.ticket.question.clone() };
-    let found = Box::pin(api.get_question(who, request)).await?;
+    let found = Box::pin(api.get_question(authorized, request)).await?;
     let question = found.question.unwrap_or_default();
     if question.state != "open" {
         let outcome = api.raft.read(|state| state.question(&question.id).map(|row| row.outcome()));
@@ -132,6 +134,7 @@ async fn show(State(api): State<Arc<Api>>, Path(ticket): Path<String>) -> Result
     }
     content.push_str("<form method=\"post\">");
     for (label, number) in question.choices.iter().zip(1_u8..) {
+        // Nobody may approve a tool call or a plan that they cannot read in full.
         if full_text.is_some() || question.kind == OPTIONS || label == DENY {
             write!(content, "<button name=\"choice\" value=\"{number}\">{}</button>", html(label)).ok();
         }
@@ -153,6 +156,7 @@ async fn show(State(api): State<Arc<Api>>, Path(ticket): Path<String>) -> Result
 
 #[derive(Deserialize)]
 struct AnswerForm {
+    /// The number of the button that was pressed, counted from 1.
     choice: Option<u8>,
     #[serde(default)]
     text: String,
@@ -164,13 +168,13 @@ async fn answer(
     form: Result<Form<AnswerForm>, FormRejection>,
 ) -> Result<Page, Page> {
     let verified = verify_link(&api, &ticket)?;
-    let bad = || {
+    let bad_answer = || {
         Page::refusal(StatusCode::BAD_REQUEST, "That is no answer. Go back and choose one, or write less.")
     };
-    let Form(form) = form.map_err(|_| bad())?;
+    let Form(form) = form.map_err(|_| bad_answer())?;
     let label = match form.choice {
-        Some(number) => verified.label(&api.raft, number).ok_or_else(bad)?,
-        None if form.text.trim().is_empty() => return Err(bad()),
+        Some(number) => verified.label(&api.raft, number).ok_or_else(bad_answer)?,
+        None if form.text.trim().is_empty() => return Err(bad_answer()),
         None => String::new(),
     };
     let (press_id, free_text) = (uuid::Uuid::new_v4().to_string(), form.text.replace("\r\n", "\n"));

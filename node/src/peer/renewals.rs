@@ -1,7 +1,7 @@
 //! Forwards the lease renewals of this node's agents to the Raft leader, and the leader's answers back to the
-//! agents, both unchanged (rule P6 in docs/protocol.md). Each forwarded renewal gets a number, its *ticket*,
-//! which matches the answer to the agent's connection (its *link*). If this node is the leader, renewals go
-//! straight to its own queue.
+//! agents, both unchanged (rule P6 in docs/protocol.md). A *link* is an agent's connection to this node. Each
+//! forwarded renewal gets a number, its *ticket*, by which the answer finds the right link. If this node is the
+//! leader, renewals go straight to its own queue.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -76,6 +76,7 @@ impl RenewalHandle {
 /// The loop that keeps one stream to the leader.
 pub(crate) struct RenewalRelay {
     leadership: watch::Receiver<Leadership>,
+    /// The gRPC connections to other nodes.
     channels: Channels,
     waiting: mpsc::Receiver<QueuedRenewal>,
     last_ticket: u64,
@@ -99,8 +100,8 @@ impl RenewalRelay {
 
     async fn relay(&mut self) {
         loop {
-            let now = *self.leadership.borrow_and_update();
-            match now.leader.filter(|_| !now.is_leader) {
+            let leadership = *self.leadership.borrow_and_update();
+            match leadership.leader.filter(|_| !leadership.is_leader) {
                 Some(leader) => {
                     if let Err(error) = self.relay_with(leader).await {
                         tracing::debug!(%leader, %error, "no renewals through this leader");
@@ -127,6 +128,7 @@ impl RenewalRelay {
             Ok(Err(status)) => return Err(status.message().to_owned()),
             Err(_) => return Err("no answer in time".to_owned()),
         };
+        // The links that await an answer, by ticket.
         let mut pending: BTreeMap<u64, LinkHandle> = BTreeMap::new();
         let mut batch = Vec::new();
         let mut pace = Pace::new(MESSAGE_PAUSE);
@@ -142,11 +144,12 @@ impl RenewalRelay {
                     Ok(None) => return Err("the leader ended the stream".to_owned()),
                     Err(status) => return Err(status.message().to_owned()),
                 },
-                taken = pace.next_batch(&mut self.waiting, &mut batch, BATCH_MAX) => {
-                    if taken == 0 {
+                batch_len = pace.next_batch(&mut self.waiting, &mut batch, BATCH_MAX) => {
+                    if batch_len == 0 {
+                        // The queue is closed.
                         return Ok(());
                     }
-                    let request = self.request(&mut batch, &mut pending);
+                    let request = self.build_request(&mut batch, &mut pending);
                     if to_leader.send(request).await.is_err() {
                         return Err("the stream broke".to_owned());
                     }
@@ -155,7 +158,8 @@ impl RenewalRelay {
         }
     }
 
-    fn request(
+    /// Drains `batch` into one message. Each renewal gets a ticket, under which its link is put in `pending`.
+    fn build_request(
         &mut self,
         batch: &mut Vec<QueuedRenewal>,
         pending: &mut BTreeMap<u64, LinkHandle>,

@@ -55,11 +55,17 @@ use crate::web::listener::Listener;
 
 /// The groups of tasks, in the order in which they end.
 pub(super) struct Groups {
+    /// The tasks that accept TCP connections.
     accept: Tasks,
+    /// The tasks that API requests spawn.
     api: Tasks,
+    /// The tasks that work only while this node leads.
     leader: Tasks,
+    /// The tasks of the links, which are the QUIC connections to agents.
     link: Tasks,
+    /// The background loops that every node runs.
     pub(super) loops: Tasks,
+    /// The gRPC and HTTP servers.
     serve: Tasks,
 }
 
@@ -91,16 +97,22 @@ impl Groups {
 pub(super) struct NodeParts {
     node: NodeId,
     raft: Handle,
+    /// The table of the agents that are connected to this node.
     hub: Hub,
     connections: Connections,
+    /// The registered keys, against which handshakes check a peer.
     registry: Arc<Registry>,
+    /// One gRPC connection to each other node.
     channels: Channels,
     dialer: Dialer,
+    /// Whether this node has stopped serving because its state is damaged.
     quarantine: Quarantine,
     clock: Clock,
+    /// Issues certificates.
     issuer: Issuer,
+    /// Queues the hosts' lease renewals, and knows how long each host has been silent.
     renewals: Renewals,
-    counted: EventMetrics,
+    event_metrics: EventMetrics,
     placement: PlacementCounters,
     history: History,
     notifier: Notifier,
@@ -119,7 +131,7 @@ impl NodeParts {
         root: &Tasks,
         started: Instant,
     ) -> Result<Self, Failure> {
-        let counted =
+        let event_metrics =
             EventMetrics::new().map_err(|error| Failure::generic("a metric is not valid", &error))?;
         let me = NodeId(node.node_id);
         // A node that found its stored state damaged starts in quarantine and serves nothing, unless it is
@@ -140,7 +152,7 @@ impl NodeParts {
             clock,
             issuer: Issuer::new(raft.clone()),
             renewals: Renewals::new(),
-            counted,
+            event_metrics,
             placement: PlacementCounters::default(),
             history,
             notifier,
@@ -150,6 +162,8 @@ impl NodeParts {
         })
     }
 
+    /// Starts the QUIC endpoint for agents, and most background loops. The key for QUIC's stateless resets is
+    /// derived from `secret`. The result closes the endpoint at shutdown.
     pub(super) fn start_link(
         &self,
         groups: &Groups,
@@ -187,7 +201,7 @@ impl NodeParts {
         groups.loops.spawn(TaskKind::Forgotten, record_forgotten);
         let sweep = self.connections.clone().run(self.raft.clone(), self.registry.clone(), stop.clone());
         groups.loops.spawn(TaskKind::Sweep, sweep);
-        groups.loops.spawn(TaskKind::Count, self.counted.clone().run(self.raft.clone(), stop.clone()));
+        groups.loops.spawn(TaskKind::Count, self.event_metrics.clone().run(self.raft.clone(), stop.clone()));
         let heartbeat_task =
             self.history.clone().heartbeats(self.raft.clone(), self.hub.clone(), stop.clone());
         groups.loops.spawn_infallible(TaskKind::History, heartbeat_task);
@@ -202,31 +216,31 @@ impl NodeParts {
             ingest: ingest_handle,
             renewals,
             issuer: self.issuer.clone(),
-            counted: self.counted.clone(),
+            counted: self.event_metrics.clone(),
             tasks: groups.link.clone(),
             quarantine: self.quarantine.clone(),
         };
         let link = AgentEndpoint::new(socket, &self.tls.quic(), handshaker, secret, groups.link.clone())?;
-        let farewell = link.close_waiter();
+        let close_waiter = link.close_waiter();
         link.start(self.tls.quic());
-        Ok(farewell)
+        Ok(close_waiter)
     }
 
     /// Starts the tasks that announce this node's addresses and that find nodes whose address has changed.
-    pub(super) fn start_discovery(&self, groups: &Groups, at: NodeAddresses, peers: &[Advertise]) {
-        let named =
+    pub(super) fn start_discovery(&self, groups: &Groups, own: NodeAddresses, peers: &[Advertise]) {
+        let peer_addresses =
             peers.iter().map(|peer| address::host_port(&peer.host, peer.port.unwrap_or(daemon::RAFT_PORT)));
         let discovery_task = Discovery {
             me: self.node,
             raft: self.raft.clone(),
             dialer: self.dialer.clone(),
-            own_address: at.raft.clone(),
-            extra_addresses: named.collect(),
+            own_address: own.raft.clone(),
+            extra_addresses: peer_addresses.collect(),
         };
         groups.loops.spawn(TaskKind::Discovery, discovery_task.run(groups.loops.token().clone()));
         let announce = Announce {
             node: self.node,
-            addresses: at,
+            addresses: own,
             raft: self.raft.clone(),
             channels: self.channels.clone(),
             registry: self.registry.clone(),
@@ -305,6 +319,7 @@ impl NodeParts {
         let api = Arc::new(api);
         let web = Web::new(api.clone(), self.connections.clone(), groups.serve.clone());
         if let Some(web_listener) = web_listener {
+            // These routes serve the page on which a person answers a question from a notification.
             let answers = crate::notify::links::router(api.clone());
             groups
                 .accept
@@ -328,6 +343,7 @@ impl NodeParts {
         groups.serve.spawn(TaskKind::Serve, serving);
     }
 
+    /// Serves the port on which newcomers, who have no certificate yet, join the cluster.
     pub(super) fn start_join(&self, groups: &Groups, listener: TcpListener) {
         let gate = Arc::new(Mutex::new(JoinRateLimiter::new(Instant::now())));
         let admission_policy = AdmissionPolicy::Unauthenticated { lifetime: join::CONNECTION_LIFETIME, gate };
@@ -342,6 +358,7 @@ impl NodeParts {
         groups.serve.spawn(TaskKind::Serve, serving);
     }
 
+    /// Serves the health probes and the metrics, if there is a listener for them.
     pub(super) fn start_http(&self, groups: &Groups, listener: Option<TcpListener>, data_dir: &Path) {
         let Some(listener) = listener else { return };
         let metrics = Metrics {
@@ -352,7 +369,7 @@ impl NodeParts {
             placement: self.placement.clone(),
             history: self.history.clone(),
             notifier: self.notifier.clone(),
-            counted: self.counted.clone(),
+            counted: self.event_metrics.clone(),
             quarantine: self.quarantine.clone(),
             clock: self.clock.clone(),
             started: self.started,

@@ -29,15 +29,18 @@ pub const FRESHNESS_PERIOD: Duration = Duration::from_secs(2);
 /// How often the state is confirmed in the background. This gives four attempts, of one message each, within [`FRESHNESS_PERIOD`].
 const CONFIRM_PERIOD: Duration = Duration::from_millis(500);
 
-/// After this many maximum election timeouts without a confirmation, the node counts as cut off and advises its agents to connect to other nodes.
+/// After this many maximum election timeouts without a confirmation, the node counts as cut off and advises its agents to connect to
+/// other nodes.
 const CONTACT_TIMEOUTS: u32 = 3;
 
 /// When this node's state was last confirmed.
 #[derive(Debug)]
 pub(crate) struct LastConfirmation {
+    /// When this node started.
     opened: Instant,
     /// Microseconds from `opened` to the last confirmation, plus one; 0 if there was none.
     newest: AtomicU64,
+    /// The maximum election timeout.
     election_max: Duration,
 }
 
@@ -46,6 +49,7 @@ impl LastConfirmation {
         Self { opened: Instant::now(), newest: AtomicU64::new(0), election_max }
     }
 
+    /// Records a successful confirmation that began at `began`.
     fn advance(&self, began: Instant) {
         let micros = began.saturating_duration_since(self.opened).as_micros();
         self.newest.fetch_max(u64::try_from(micros).unwrap_or(u64::MAX).saturating_add(1), Ordering::SeqCst);
@@ -90,12 +94,16 @@ impl Handle {
         Ok(index)
     }
 
+    /// Does the work of [`Self::linearize`], and retries while the leader changes.
     async fn confirm(&self) -> Result<u64, ReadError> {
         let core = &self.shared.core;
         let deadline = Instant::now() + LEADER_TIMEOUT;
+        // The leader that the previous attempt's error named.
         let mut hint = None;
+        // Unlike some proposals, a read is not tied to one Raft term, so it may wait for an election.
+        let term_bound = false;
         loop {
-            let Some(leader) = self.wait_for_leader(hint.take(), false, deadline).await else {
+            let Some(leader) = self.wait_for_leader(hint.take(), term_bound, deadline).await else {
                 return Err(match self.fatal_reason() {
                     Some(reason) => ReadError::Stopped(reason),
                     None => ReadError::NotLeader { leader: None },
@@ -128,8 +136,9 @@ impl Handle {
             return Err(ReadError::NotLeader { leader: None });
         };
         match self.shared.forwarder.read(leader, &member).await {
-            ForwardResult::Read { index, member } => {
-                if !member {
+            ForwardResult::Read { index, member: is_still_member } => {
+                // The leader also says whether this node still belongs to the cluster.
+                if !is_still_member {
                     self.shared.removed.send_replace(true);
                 }
                 Ok(index)

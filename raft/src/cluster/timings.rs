@@ -18,7 +18,7 @@ const SNAPSHOTS_PER_KEPT_LOG: u64 = 4;
 /// A follower that lags by more entries is sent a snapshot. Only a new node, or one that was down for long, lags that far.
 const LAG_MAX: u64 = 1_000_000;
 
-/// How often old entries are purged per `kept_log_entries` new entries.
+/// How many times old entries are purged per `kept_log_entries` new entries.
 const PURGES_PER_KEPT_LOG: u64 = 20;
 
 /// Maximum entries per append.
@@ -36,7 +36,7 @@ pub struct RaftTimings {
 
 impl Default for RaftTimings {
     /// Timings for nodes in one data center: an unresponsive leader is replaced in about two seconds. If the leader's process has exited,
-    /// `failure_detector` replaces it without waiting for these timeouts.
+    /// the module `failure_detector` replaces it without waiting for these timeouts.
     fn default() -> Self {
         Self::with_heartbeat(HEARTBEAT_MS)
     }
@@ -75,7 +75,7 @@ impl RaftTimings {
             max_in_snapshot_log_to_keep: self.kept_log_entries,
             purge_batch_size: (self.kept_log_entries / PURGES_PER_KEPT_LOG).max(1),
             api_batch_linger_ms: 0,
-            // A restarted leader must win a new term, because its record of the hosts' leases was only in memory (rule P7 in
+            // A restarted leader must win a new term, because it knew only in memory when each host last renewed its lease (rule P7 in
             // docs/protocol.md).
             enable_leader_restore: Some(false),
             enable_pre_vote: Some(true),

@@ -1,5 +1,6 @@
 //! Maps token usage, budgets, charges and the rate limits of model providers to and from protobuf. The types are documented in
-//! `model/src/spending/`. In `message!`, `a: b` means that the struct's field `a` is called `b` in the message.
+//! `model/src/spending/`. `message!(Struct as Message { fields })` implements both conversions, and `a: b` in it means that the struct's
+//! field `a` is called `b` in the message. `scalar!` does the same for a plain value, and `choice!` for an enum stored as a `oneof`.
 
 use stratavore_model::spending::{self, Spending};
 use stratavore_proto::raft as pb;
@@ -23,6 +24,7 @@ impl Stored for Spending {
     type Pb = pb::SpendingRow;
 
     fn store(&self) -> pb::SpendingRow {
+        // `Field::put` converts to the `oneof`, and `Field::take` converts back. `choice!` above implements both.
         pb::SpendingRow { row: self.put() }
     }
 

@@ -1,5 +1,6 @@
 //! Stores and reads the event log, which is part of the state database. Events are written in the same batch as the change that caused
-//! them. Old events are deleted (trimmed) when an applied entry says so. A second column family indexes the events by runner.
+//! them. Old events are deleted (trimmed) when an applied entry says so. The RocksDB column family `EVENTS` holds the events, and
+//! `RUNNER_EVENTS` indexes them by runner.
 
 use std::io;
 
@@ -27,11 +28,11 @@ pub(crate) fn event_key(id: EventId) -> [u8; KEY_BYTES] {
 }
 
 fn event_id(key: &[u8]) -> io::Result<EventId> {
-    let wrong = || io::Error::new(io::ErrorKind::InvalidData, "an event key has the wrong length");
-    let key: &[u8; KEY_BYTES] = key.try_into().map_err(|_| wrong())?;
-    let (incarnation, rest) = key.split_first_chunk().ok_or_else(wrong)?;
-    let (index, rest) = rest.split_first_chunk().ok_or_else(wrong)?;
-    let ordinal = rest.try_into().map_err(|_| wrong())?;
+    let wrong_length = || io::Error::new(io::ErrorKind::InvalidData, "an event key has the wrong length");
+    let key: &[u8; KEY_BYTES] = key.try_into().map_err(|_| wrong_length())?;
+    let (incarnation, rest) = key.split_first_chunk().ok_or_else(wrong_length)?;
+    let (index, rest) = rest.split_first_chunk().ok_or_else(wrong_length)?;
+    let ordinal = rest.try_into().map_err(|_| wrong_length())?;
     Ok(EventId {
         incarnation: u64::from_be_bytes(*incarnation),
         index: u64::from_be_bytes(*index),
@@ -39,6 +40,7 @@ fn event_id(key: &[u8]) -> io::Result<EventId> {
     })
 }
 
+/// A key of the index by runner: the runner's id, followed by the key of the event.
 fn runner_key(runner: RunnerId, event: &[u8]) -> Vec<u8> {
     [runner.as_str().as_bytes(), event].concat()
 }
@@ -61,7 +63,7 @@ pub(crate) fn write(db: &DB, batch: &mut WriteBatch, changes: &Changes) -> io::R
     let Some(before) = changes.trim_events_before() else {
         return Ok(());
     };
-    let mut newest = None;
+    let mut newest_trimmed = None;
     for item in db.iterator_cf(family(db, EVENTS)?, IteratorMode::Start) {
         let (key, value) = item.map_err(to_io)?;
         let id = event_id(&key)?;
@@ -69,15 +71,16 @@ pub(crate) fn write(db: &DB, batch: &mut WriteBatch, changes: &Changes) -> io::R
             break;
         }
         remove_from_runner_index(db, batch, &decode_event(&value)?)?;
-        newest = Some(id);
+        newest_trimmed = Some(id);
     }
     for event in changes.events().iter().filter(|event| event.id < before) {
         remove_from_runner_index(db, batch, event)?;
-        newest = newest.max(Some(event.id));
+        newest_trimmed = newest_trimmed.max(Some(event.id));
     }
     // This deletion comes after the puts in the same batch, so it also removes new events.
     batch.delete_range_cf(family(db, EVENTS)?, [0; KEY_BYTES], event_key(before));
-    match newest {
+    // Record how far the log is trimmed, so that a reader can tell that it has missed events.
+    match newest_trimmed {
         Some(newest) => put_trimmed(db, batch, &newest),
         None => Ok(()),
     }
@@ -91,7 +94,7 @@ fn remove_from_runner_index(db: &DB, batch: &mut WriteBatch, event: &RecordedEve
 }
 
 /// Returns the events after `after`, or from the oldest stored event, oldest first: at most `limit`, and never more than
-/// [`EVENTS_READ_MAX`].
+/// [`EVENTS_READ_MAX`]. Fails with `Trimmed` if an event after `after` has already been deleted.
 pub(crate) fn read_after(
     store: &StateDb,
     after: Option<EventId>,
@@ -138,10 +141,11 @@ pub(crate) fn newest(store: &StateDb) -> io::Result<Option<EventId>> {
     first_id(store, IteratorMode::End)
 }
 
-/// The id of the newest event at or before `id`. This may be the last trimmed event. Returns `None` if `id` lies before that one.
+/// The id of the newest event at or before `id`. If no stored event qualifies, this is the id of the newest trimmed event, or `None`
+/// if `id` lies before that event too.
 pub(crate) fn newest_upto(store: &StateDb, id: EventId) -> io::Result<Option<EventId>> {
     match first_id(store, IteratorMode::From(&event_key(id), Direction::Reverse))? {
-        None => Ok(store.trimmed_upto()?.filter(|cut| *cut <= id)),
+        None => Ok(store.trimmed_upto()?.filter(|trimmed| *trimmed <= id)),
         kept => Ok(kept),
     }
 }

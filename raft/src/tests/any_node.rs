@@ -1,5 +1,8 @@
 //! Tests proposals and reads through any node of a three-node cluster, in which node 1 is the first leader. A test name that starts with
 //! `p4_` refers to rule P4 in docs/protocol.md, and so on.
+//!
+//! `project(n)` is an entry that creates the project `p{n}`. The leader *stamps* an entry by setting its time from the leader's own clock.
+//! A *term-bound* entry is valid only in the Raft term that it names. `linearize` waits until a node has applied all that is committed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -47,9 +50,9 @@ async fn every_node_accepts_proposals_and_has_applied_what_it_acknowledges() {
 
     // A follower returns the same refusal as the leader.
     let refused = follower.propose(project(5000)).await.unwrap().reply;
-    let here = nodes[&1].handle().propose(project(5000)).await.unwrap().reply;
+    let refused_by_leader = nodes[&1].handle().propose(project(5000)).await.unwrap().reply;
     assert!(refused.rejected().is_some());
-    assert_eq!(refused, here);
+    assert_eq!(refused, refused_by_leader);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -126,6 +129,7 @@ async fn p4_term_bound_entries_keep_their_time_and_speculative_pairs_are_stamped
     (decided.term, decided.at) = (Some(term), model::Millis(778_000));
     leader.propose(decided).await.unwrap();
     assert_eq!(leader.read(model::State::now), model::Millis(778_000));
+    // A speculative pair is two entries that the leader proposes in one append.
     let (mut first, second) = (project(903), project(904));
     first.at = model::Millis(999_999_999);
     leader.propose_speculative(first, second).await.unwrap();
@@ -192,13 +196,14 @@ async fn p5_only_the_leader_can_confirm_its_leadership() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p17_a_node_without_a_quorum_stops_being_fresh() {
     let mut nodes = cluster().await;
-    let fresh = |handle: Handle| async move {
+    // A node is fresh if a quorum has recently confirmed that its state is up to date.
+    let until_fresh = |handle: Handle| async move {
         while !handle.is_fresh() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
     for id in 1..=3 {
-        let waited = tokio::time::timeout(TIMEOUT, fresh(nodes[&id].handle().clone())).await;
+        let waited = tokio::time::timeout(TIMEOUT, until_fresh(nodes[&id].handle().clone())).await;
         waited.expect("it is confirmed in the background");
         assert!(!nodes[&id].handle().out_of_contact());
     }
@@ -217,7 +222,7 @@ async fn p17_a_node_without_a_quorum_stops_being_fresh() {
 }
 
 /// Creates projects through one node until `stop` is set, and retries each with the same request id. Returns the numbers of the
-/// acknowledged projects.
+/// acknowledged projects, which begin at `first`. `done` counts the acknowledged projects of all writers.
 async fn write_until_stopped(
     handle: Handle,
     first: usize,

@@ -73,8 +73,9 @@ pub(crate) struct AcpArgs {
 
 /// A session that the editor has open.
 struct OpenSession {
+    /// The session's id in the cluster.
     session: String,
-    /// A running prompt holds this lock, so a session handles one prompt at a time.
+    /// What the editor has been shown of the session. A running prompt holds this lock, so a session handles one prompt at a time.
     view: Mutex<View>,
     /// The sequence number of the editor's latest cancellation. It cancels the prompts with a lower number.
     cancelled_by: Cell<u64>,
@@ -86,15 +87,18 @@ struct Server<'a> {
     app: &'a App,
     args: AcpArgs,
     editor: Editor,
+    /// Keyed by the session id that the editor uses.
     open_sessions: RefCell<BTreeMap<String, Rc<OpenSession>>>,
 }
 
 /// Serves until stdin ends.
 pub(crate) async fn run(app: &App, args: AcpArgs) -> Result<ExitCode> {
+    // `--god`, an operator's exemption from quotas and budgets, is not available here.
     chat::refuse_god(app)?;
     args.tuning.check()?;
     let server = Server { app, args, editor: Editor::default(), open_sessions: RefCell::default() };
     let (mut input, mut requests) = (Input::new(), FuturesUnordered::new());
+    // `sequence` orders the editor's messages, so that a cancellation affects only earlier prompts.
     for sequence in 1.. {
         let message = tokio::select! {
             biased;
@@ -117,6 +121,7 @@ pub(crate) async fn run(app: &App, args: AcpArgs) -> Result<ExitCode> {
             Some(Message::Invalid(error)) => wire::reply(&Value::Null, Err(error)),
         }
     }
+    // Sessions with a prompt in progress keep running. Find the others before dropping the requests, which unlocks every view.
     let idle: Vec<_> =
         server.open_sessions.borrow().values().filter(|open| open.view.try_lock().is_ok()).cloned().collect();
     drop(requests);
@@ -200,8 +205,9 @@ impl Server<'_> {
         (args.session.agent, args.session.from, args.tuning) = (agent, Some(request.cwd.clone()), tuning);
         (args.env, args.host, args.labels, args.isolation, args.command) =
             (env, host, labels, isolation, command);
-        let session = Box::pin(chat::start(self.app, args, "")).await?;
-        self.remember(&session, View::new(session.id.clone(), request.cwd), true);
+        let (first_message, started_here) = ("", true);
+        let session = Box::pin(chat::start(self.app, args, first_message)).await?;
+        self.remember(&session, View::new(session.id.clone(), request.cwd), started_here);
         Ok(json!(NewSessionResponse::new(session.id)))
     }
 
@@ -215,16 +221,17 @@ impl Server<'_> {
                 .cause(format!("it is of project {}", session.project))
                 .next(format!("let the editor start stratavore acp {}", session.project)));
         }
-        let before = self.find_open(&id).ok();
-        if before.as_ref().is_some_and(|open| open.view.try_lock().is_err()) {
+        let already_open = self.find_open(&id).ok();
+        if already_open.as_ref().is_some_and(|open| open.view.try_lock().is_err()) {
             return Err(prompt_in_progress());
         }
         let mut view = View::new(id, request.cwd);
         Box::pin(view.show_new_records(self.app, &session)).await?;
-        if let Err(failure) = Box::pin(view.show_changes(self.app, &session, true)).await {
+        let since_start = true;
+        if let Err(failure) = Box::pin(view.show_changes(self.app, &session, since_start)).await {
             view.note(&failure.render());
         }
-        self.remember(&session, view, before.is_some_and(|open| open.started_here.get()));
+        self.remember(&session, view, already_open.is_some_and(|open| open.started_here.get()));
         Ok(json!({}))
     }
 
@@ -302,7 +309,7 @@ impl Server<'_> {
         }
         let session = session::get(self.app, &open.session).await?;
         let summary = session::summary(&session);
-        // The agent program assigns `own_id`, its own id for the conversation, when the conversation begins.
+        // `own_id` is the agent program's id for the conversation. It is empty until the conversation begins.
         let is_unused = summary.own_id.is_empty() && session::spec(&session).message.is_empty();
         if !summary.attached && (is_unused || !chat::is_busy(&session)) {
             chat::stop(self.app, &session).await

@@ -1,6 +1,6 @@
-//! Shows an agent's open questions in the editor as ACP permission requests, and sends the user's choices to the cluster. The questions
-//! come from the inbox, the cluster's list of everything that agents ask. A user may also answer them elsewhere, such as on the web page,
-//! and the editor's request is then withdrawn.
+//! Shows an agent's open questions in the editor as permission requests of the Agent Client Protocol (ACP), and sends the user's choices
+//! to the cluster. The questions come from the inbox, the cluster's list of everything that agents ask. A user may also answer them
+//! elsewhere, such as on the web page, and the editor's request is then withdrawn.
 
 use std::collections::BTreeMap;
 
@@ -64,6 +64,7 @@ impl<'a> Questions<'a> {
         }
         let request = ListQuestionsRequest {
             session: session.id.clone(),
+            // Closed questions are needed too, to learn how those that the editor shows have ended.
             all: !self.shown.is_empty(),
             ..Default::default()
         };
@@ -78,6 +79,7 @@ impl<'a> Questions<'a> {
         for (id, shown) in self.shown.extract_if(.., |id, _| open.iter().all(|question| question.id != *id)) {
             self.editor.withdraw(shown.request);
             let question = closed.iter().find(|question| question.id == id).cloned().unwrap_or_default();
+            // A question that was closed without any answer counts as refused.
             let is_refused = question.choice == "deny"
                 || (question.answered_through.is_empty() && question.choice.is_empty());
             let status = if is_refused { ToolCallStatus::Failed } else { ToolCallStatus::Completed };
@@ -133,8 +135,10 @@ impl<'a> Questions<'a> {
     }
 }
 
+/// The option that the editor offers for one choice. Its id is the index of the choice.
 fn option(question: &Question, at: usize, choice: &str) -> PermissionOption {
-    let (name, kind) = match (question.kind != "options", choice) {
+    let asks_permission = question.kind != "options";
+    let (name, kind) = match (asks_permission, choice) {
         (true, "allow") => ("Allow", PermissionOptionKind::AllowOnce),
         (true, "always") => ("Always allow", PermissionOptionKind::AllowAlways),
         (true, "deny") => ("Deny", PermissionOptionKind::RejectOnce),

@@ -36,7 +36,8 @@ pub(super) struct ExportArgs {
 
 pub(super) async fn run(app: &App, args: ExportArgs) -> Result<()> {
     let session = session::get(app, &args.session).await?;
-    let content = content::read_fresh(app, &session, args.git.is_none()).await?;
+    let with_transcripts = args.git.is_none();
+    let content = content::read_fresh(app, &session, with_transcripts).await?;
     match (args.git, args.dir, app.output()) {
         (Some(dir), ..) => to_git(app, &session, &content, &dir).await,
         (_, Some(dir), _) => to_directory(app, &session, &content, &dir).await,
@@ -67,15 +68,16 @@ pub(super) async fn run(app: &App, args: ExportArgs) -> Result<()> {
 }
 
 async fn to_git(app: &App, session: &Session, content: &Content, dir: &Path) -> Result<()> {
+    // Without a turn number, `checkpoint_of_turn` returns the newest checkpoint. `cannot(&doing)` makes the error "cannot export to DIR".
     let (checkpoint, doing) = (
         content.checkpoint_of_turn(session, None)?.checkpoint.clone(),
         format!("export to {}", dir.display()),
     );
     let dir = std::path::absolute(dir).map_err(cannot(&doing))?;
-    let git = |words: &[&str]| match Command::new("git")
+    let git = |args: &[&str]| match Command::new("git")
         .arg("-C")
         .arg(&dir)
-        .args(words)
+        .args(args)
         .output()
         .map_err(cannot(&doing))?
     {
@@ -85,6 +87,7 @@ async fn to_git(app: &App, session: &Session, content: &Content, dir: &Path) -> 
     let is_new =
         fs::create_dir_all(&dir).and_then(|()| fs::read_dir(&dir)).map_err(cannot(&doing))?.next().is_none();
     if is_new {
+        // The repository must use the checkpoint's hash function. A SHA-1 commit id has 40 digits.
         git(&[
             "init",
             "--quiet",
@@ -92,6 +95,7 @@ async fn to_git(app: &App, session: &Session, content: &Content, dir: &Path) -> 
         ])?;
     }
     let pulled = pull::as_branch(app, session, checkpoint, &dir, None).await?;
+    // `next` adds advice for the user to an error.
     let pulled = pulled.ok_or_else(|| {
         cannot(&doing)("it has files and is no repository").next("name a repository, or a new directory")
     })?;
@@ -113,7 +117,8 @@ async fn to_directory(app: &App, session: &Session, content: &Content, dir: &Pat
     fs::create_dir(dir).map_err(write_failure)?;
     fs::write(dir.join("session.json"), format!("{:#}\n", view::session::to_json(session)))
         .map_err(write_failure)?;
-    fs::write(dir.join("conversation.txt"), view::session::transcript(&content.messages, true))
+    let with_turns = true;
+    fs::write(dir.join("conversation.txt"), view::session::transcript(&content.messages, with_turns))
         .map_err(write_failure)?;
     // The file names come from a host, so they must not point outside the directory.
     let stays_inside =
@@ -125,8 +130,8 @@ async fn to_directory(app: &App, session: &Session, content: &Content, dir: &Pat
             .and_then(|()| fs::write(&path, text))
             .map_err(write_failure)?;
     }
-    if let Some((_, mark)) = content.checkpoints.last() {
-        tree::restore(app, session, mark.checkpoint.clone(), &dir.join("tree")).await?;
+    if let Some((_, newest)) = content.checkpoints.last() {
+        tree::restore(app, session, newest.checkpoint.clone(), &dir.join("tree")).await?;
     }
     let fields = json!({"session": session.id, "directory": dir.to_string_lossy()});
     view::session::print_outcome(

@@ -19,6 +19,7 @@ const COLOURS: anstyle::Style = anstyle::AnsiColor::BrightWhite
     .on_default()
     .bg_color(Some(anstyle::Color::Ansi(anstyle::AnsiColor::Black)));
 
+/// `name` is what the phone will be called in the list of the user's devices.
 pub(super) async fn run(app: &App, name: &str) -> Result<ExitCode> {
     let (client, secret) = (app.client()?, new_secret());
     let call = async |channel, request_id| {
@@ -26,7 +27,7 @@ pub(super) async fn run(app: &App, name: &str) -> Result<ExitCode> {
         let request = CreateDeviceLinkRequest { request_id, name: name.to_owned(), secret_sha256 };
         client::users(channel).create_device_link(request).await
     };
-    // Often only one node has the `web` section in its configuration. If this node has none, try the next: `forget` drops the connection.
+    // Often only one node has the `web` section in its configuration. If this node has none, disconnect and try the next.
     let mut others = app.target()?.endpoints.iter().skip(1);
     let answer = loop {
         match client.mutate("admit a telephone", None, &call).await {
@@ -47,6 +48,7 @@ pub(super) async fn run(app: &App, name: &str) -> Result<ExitCode> {
     let code = QrCode::with_error_correction_level(&url, EcLevel::L).map_err(|error| {
         Failure::new(Exit::Generic, "cannot draw the link").cause(error.to_string()).next("use -o json")
     })?;
+    // The terminal draws blocks in white here, so the code's light modules must be the blocks.
     let picture = code.render::<Dense1x2>().dark_color(Dense1x2::Light).light_color(Dense1x2::Dark).build();
     let lines: Vec<_> = picture.lines().map(|line| format!("{COLOURS}{line}{COLOURS:#}")).collect();
     view::print(&format!("{}\n{url}\n", lines.join("\n")))?;

@@ -23,21 +23,23 @@ use crate::api::error::ApiError;
 use crate::convert::id;
 use crate::server::tasks::TaskKind;
 
+/// The longest time for which a request waits for a change.
 const WAIT_MAX: Duration = Duration::from_secs(25);
 /// The time between two passes over all rows. They find changes that no applied batch names, such as a state that expires as the
 /// cluster's time advances. A table that nobody asked for in this time is dropped.
 const PASS_PERIOD: Duration = Duration::from_secs(60);
 /// The most rows that are built in one read of the state, since a read delays the application of Raft entries.
-const CHUNK: usize = 256;
+const ROWS_PER_READ: usize = 256;
 /// The pause after a change that the client may not see, so that a busy project does not wake the clients of all other projects each
 /// time.
-const PAUSE: Duration = Duration::from_millis(20);
+const RECHECK_PAUSE: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
 struct SharedTable {
     /// Distinguishes this table's cursors from those of other nodes and of earlier tables.
     id: Uuid,
     table: watch::Receiver<Table>,
+    /// When a client last asked for the table.
     requested_at: Instant,
 }
 
@@ -61,6 +63,7 @@ impl Overview {
         (shared.id, shared.table.clone())
     }
 
+    /// Drops the table if no client has asked for it lately, and returns whether it did.
     fn end_if_unused(&self) -> bool {
         let mut shared = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         shared.take_if(|shared| shared.requested_at.elapsed() >= PASS_PERIOD).is_some()
@@ -108,6 +111,7 @@ async fn apply_batch(raft: &Handle, table: &watch::Sender<Table>, batch: &Applie
         });
     }
     update(raft, table, keys).await;
+    // A topic is the part of an event's type before the dot. Clients are told which topics have had events.
     let topics: BTreeSet<_> =
         batch.events.iter().filter_map(|event| event.kind.as_str().split('.').next()).collect();
     if !topics.is_empty() {
@@ -115,20 +119,23 @@ async fn apply_batch(raft: &Handle, table: &watch::Sender<Table>, batch: &Applie
     }
 }
 
+/// Rebuilds the rows with these keys from the state.
 async fn update(raft: &Handle, table: &watch::Sender<Table>, keys: BTreeSet<Key>) {
-    for chunk in Vec::from_iter(keys).chunks(CHUNK) {
+    for chunk in Vec::from_iter(keys).chunks(ROWS_PER_READ) {
         let entries: Vec<_> = raft.read(|state| chunk.iter().map(|key| (*key, key.entry(state))).collect());
         table.send_if_modified(|table| {
             let before = table.revision();
             entries.into_iter().for_each(|(key, entry)| table.set(key, entry));
             table.revision() != before
         });
-        if chunk.len() == CHUNK {
+        if chunk.len() == ROWS_PER_READ {
             tokio::task::yield_now().await;
         }
     }
 }
 
+/// Parses `{prefix}ROWS.REMOVALS`, the table revisions up to which a client has the rows and the removals. Returns `None` for a cursor
+/// with another prefix.
 fn parse_cursor(cursor: &str, prefix: &str) -> Option<Position> {
     let (rows, removals) = cursor.strip_prefix(prefix)?.split_once('.')?;
     Some(Position { rows: rows.parse().ok()?, removals: removals.parse().ok()? })
@@ -151,16 +158,17 @@ impl Api {
             let mut hasher = DefaultHasher::new();
             (table_id, format!("{roles:?}")).hash(&mut hasher);
             let prefix = format!("{:x}.", hasher.finish());
-            let (mut response, to) =
+            let (mut response, reached) =
                 table.borrow_and_update().since(parse_cursor(&request.cursor, &prefix), &roles);
             if response != GetOverviewResponse::default() || Instant::now() >= deadline {
+                // How long ago a quorum confirmed that this node's state is up to date.
                 let age = self.raft.confirmed().unwrap_or(self.started).elapsed();
-                response.cursor = format!("{prefix}{}.{}", to.rows, to.removals);
+                response.cursor = format!("{prefix}{}.{}", reached.rows, reached.removals);
                 response.age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
                 response.time_unix_ms = id::millis(self.raft.read(|state| self.time(state)));
                 return Ok(response);
             }
-            sleep(PAUSE).await;
+            sleep(RECHECK_PAUSE).await;
             tokio::select! {
                 changed = table.changed() => changed.map_err(|_| stopped())?,
                 () = sleep_until(deadline) => {}
