@@ -15,8 +15,8 @@ pub(crate) fn boot_id() -> String {
         .unwrap_or_default()
 }
 
-/// The facts that the scheduler uses. `slots` is how many runners may run at once, `features` names this host's abilities, and `fence`
-/// names its means of killing all processes of a runner.
+/// The facts that the scheduler uses. `slots` is how many runners may run at once. `features` names this host's abilities. `fence`
+/// names the host's means of killing all processes of a runner: `cgroup`, `pidns`, or `weak` if it has neither.
 #[must_use]
 pub(crate) fn facts(slots: u32, memory_bytes: u64, features: Vec<String>, fence: &str) -> v1::HostFacts {
     let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
@@ -34,6 +34,7 @@ pub(crate) fn facts(slots: u32, memory_bytes: u64, features: Vec<String>, fence:
 /// One sample for a load report. What cannot be read is 0.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Load {
+    /// The load average over one minute, in thousandths.
     pub load1_milli: u32,
     pub memory_available_bytes: u64,
     pub disk_available_bytes: u64,
@@ -42,9 +43,9 @@ pub(crate) struct Load {
 /// Measures the load. The free disk space is that of the file system that holds `dir`.
 #[must_use]
 pub(crate) fn load(dir: &Path) -> Load {
-    let load1 = fs::read_to_string("/proc/loadavg").unwrap_or_default();
+    let loadavg = fs::read_to_string("/proc/loadavg").unwrap_or_default();
     Load {
-        load1_milli: load1.split_whitespace().next().and_then(parse_thousandths).unwrap_or(0),
+        load1_milli: loadavg.split_whitespace().next().and_then(parse_thousandths).unwrap_or(0),
         memory_available_bytes: meminfo_bytes("MemAvailable:"),
         disk_available_bytes: Disk::new(dir).space().map_or(0, |space| space.available),
     }
@@ -52,11 +53,12 @@ pub(crate) fn load(dir: &Path) -> Load {
 
 /// Parses a decimal number into thousandths (`1.25` gives 1250), without floating point.
 fn parse_thousandths(text: &str) -> Option<u32> {
-    let (whole, part) = text.split_once('.')?;
-    let part: String = part.chars().chain("000".chars()).take(3).collect();
-    whole.parse::<u32>().ok()?.checked_mul(1000)?.checked_add(part.parse().ok()?)
+    let (whole, fraction) = text.split_once('.')?;
+    let thousandths: String = fraction.chars().chain("000".chars()).take(3).collect();
+    whole.parse::<u32>().ok()?.checked_mul(1000)?.checked_add(thousandths.parse().ok()?)
 }
 
+/// Reads one value of /proc/meminfo, or 0 if that fails. `field` includes the colon, as in `MemTotal:`.
 pub(crate) fn meminfo_bytes(field: &str) -> u64 {
     let text = fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let line = text.lines().find(|line| line.starts_with(field));

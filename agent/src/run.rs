@@ -37,17 +37,19 @@ const OPEN_FILES: u64 = 65_536;
 /// The capacity of the queue of requests to fail over to another node: one is enough.
 const FAILOVER_REQUESTS_MAX: usize = 1;
 
-/// Runs the agent of `dir` until a signal, a command or the cluster ends it.
+/// Runs the agent whose data directory is `dir` until a signal, a command or the cluster ends it.
 pub(crate) async fn run(dir: DataDir, config: AgentConfig) -> Result<(), Failure> {
     let membership = Membership::load(&dir).map_err(|error| Failure::of(Code::Usage, &error, JOIN_FIRST))?;
     let _lock = dir.lock().map_err(|error| error.failure())?;
     let credentials = credentials(&dir, &membership)?;
     raise_open_files();
+    // This makes the kernel's OOM killer prefer other processes to the agent.
     protect_agent();
     let exit = CancellationToken::new();
     watch_signals(exit.clone())?;
     tokio::task::spawn_blocking(systemd::warn_about_kill_mode);
 
+    // `sockets` is the directory for this host's Unix sockets. The control socket is how `stratavore-agent stop` reaches the agent.
     let sockets = socket_dir(&dir, &membership)?;
     let _host_lock = lock_host(&sockets).map_err(|error| error.failure())?;
     let control = Control::bind(&[dir.root(), &sockets])
@@ -55,6 +57,7 @@ pub(crate) async fn run(dir: DataDir, config: AgentConfig) -> Result<(), Failure
     let (failover_requests, failover_receiver) = mpsc::channel(FAILOVER_REQUESTS_MAX);
     let parts = build_shell_parts(&dir, &membership, &config, sockets, failover_requests).await?;
     let sessions = Arc::clone(&parts.sessions);
+    // The trust bundle says which nodes this agent accepts.
     let trust = Trust::load(&dir, &membership).unwrap_or_else(|error| {
         warn!(
             error = chain(&error),
@@ -62,24 +65,26 @@ pub(crate) async fn run(dir: DataDir, config: AgentConfig) -> Result<(), Failure
         );
         Trust::first(&membership)
     });
-    let (shell, inputs, receiver) = Shell::new(parts);
+    let (shell, shell_inputs, shell_receiver) = Shell::new(parts);
     let link = Link::new(link::LinkParts {
         dir: dir.clone(),
         credentials: Arc::new(credentials),
         trust,
         gso: config.agent.udp_gso,
-        inputs: inputs.clone(),
+        inputs: shell_inputs.clone(),
         sessions: Arc::clone(&sessions),
         failover_requests: failover_receiver,
     });
-    control.run(&inputs, &exit);
-    tokio::spawn(retention::run(dir.clone(), retention::Limits::of(&config.agent), inputs.clone()));
+    control.run(&shell_inputs, &exit);
+    // This task removes the old directories and logs of ended runners.
+    tokio::spawn(retention::run(dir.clone(), retention::Limits::of(&config.agent), shell_inputs.clone()));
     let quit_link = CancellationToken::new();
     let link_task = tokio::spawn(link.run(quit_link.clone()));
     info!(host = membership.name, cluster = membership.cluster_id, dir = %dir.root().display(), "agent is up");
 
-    let ending = shell.run(receiver, exit).await;
+    let ending = shell.run(shell_receiver, exit).await;
     if matches!(ending, Ending::Finished(HaltCause::HostStopped | HaltCause::HostShutdown)) {
+        // Wait a while for the last data of the sessions to be stored, which needs the link.
         sessions.finish().await;
     }
     quit_link.cancel();
@@ -89,6 +94,7 @@ pub(crate) async fn run(dir: DataDir, config: AgentConfig) -> Result<(), Failure
     exit_result(ending, &membership)
 }
 
+/// Logs why the agent exits. Only the host's removal from the cluster is a failure.
 fn exit_result(ending: Ending, membership: &Membership) -> Result<(), Failure> {
     match ending {
         Ending::RunnersKept => info!("exiting; runners keep running and are adopted at the next start"),
@@ -112,6 +118,7 @@ fn exit_result(ending: Ending, membership: &Membership) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Loads the host's key and certificate, and checks that they belong to the host that `membership` names.
 fn credentials(dir: &DataDir, membership: &Membership) -> Result<Credentials, Failure> {
     let next = "restore the files of pki/ or join again with a new token and another --data-dir";
     let credentials =
@@ -126,7 +133,8 @@ fn credentials(dir: &DataDir, membership: &Membership) -> Result<Credentials, Fa
     }
 }
 
-/// Takes over the runners in the data directory and builds the supervisor's state from them, before any node is dialled.
+/// Takes over the runners in the data directory and builds the supervisor's state ([`Core`]) from them. This happens before any
+/// node is dialled.
 async fn build_shell_parts(
     dir: &DataDir,
     membership: &Membership,
@@ -138,24 +146,28 @@ async fn build_shell_parts(
         Failure::of(Code::Generic, &error, format!("check {} and the disk it is on", dir.root().display()))
     };
     let accounts = Accounts::new(&config.agent, membership, dir.root())?;
-    let voucher = sessions::RunnerAuthenticator::open(dir, &membership.host_id).map_err(unusable)?;
+    let authenticator = sessions::RunnerAuthenticator::open(dir, &membership.host_id).map_err(unusable)?;
+    // The ledger performs the agent's writes about runners. `ledger.seen()` says up to which Raft index it has recorded all starts.
     let ledger = Ledger::open(dir.clone()).map_err(unusable)?;
     let mut launcher = launcher(membership, sockets);
     if let Some(socket) = &config.agent.runners_socket {
         launcher = launcher.in_service(socket.clone(), &dirs::host_scope(&membership.host_id));
     }
     launcher.warm_up().await;
-    let runners = launcher.host();
-    let features = sessions::features();
-    let gauge = Gauge::new(Host::own_memory_group().as_deref().into_iter().chain(runners.memory_group()));
+    // This describes the means that this host has to limit and kill the processes of runners.
+    let containment = launcher.host();
+    let session_features = sessions::features();
+    // The gauge measures the memory of the machine, and of the control groups of the agent and its runners.
+    let gauge = Gauge::new(Host::own_memory_group().as_deref().into_iter().chain(containment.memory_group()));
     let facts = host::facts(
         membership.slots,
         gauge.total(),
-        [runners.features(), accounts.features(), features.clone()].concat(),
-        runners.fence(),
+        [containment.features(), accounts.features(), session_features.clone()].concat(),
+        containment.fence(),
     );
     let registry = Arc::new(Registry::new(dir.clone()));
     let adopted = adopt_all(&launcher, &registry, ledger.seen()).await.map_err(unusable)?;
+    // A random id of this agent process.
     let mut instance = [0_u8; 16];
     getrandom::fill(&mut instance).map_err(|error| unusable(std::io::Error::other(error.to_string())))?;
     let identity = Identity {
@@ -172,9 +184,9 @@ async fn build_shell_parts(
             Arc::clone(&registry),
             config.agent.clone(),
             accounts,
-            features,
+            session_features,
             gauge,
-            voucher,
+            authenticator,
         ),
         core: Core::new(identity, adopted.inventory),
         ledger,

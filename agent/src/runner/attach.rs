@@ -1,6 +1,7 @@
-//! Relays one *viewer*, a client that is attached to a runner's terminal: translates between the API's attach messages and the frames
-//! on the shim's socket. A *shim* is the process that owns one runner's terminal and outlives the agent. Of several viewers only one,
-//! the *driver*, may type.
+//! Relays between one viewer and a shim, by translating between the API's attach messages and the frames on the shim's socket.
+//!
+//! A *viewer* is a client that is attached to a runner's terminal. Of several viewers only one, the *driver*, may type. A *shim* is the
+//! process that owns one runner's terminal and outlives the agent.
 
 use std::path::Path;
 
@@ -40,6 +41,7 @@ pub struct Attachment {
     pub responses: mpsc::Receiver<v1::AttachResponse>,
 }
 
+/// Attaches to the shim that listens at `socket`, and starts the task that relays. `viewer` is the viewer's name.
 pub(super) async fn open(
     socket: &Path,
     open: v1::AttachOpen,
@@ -68,7 +70,7 @@ fn io_error_as_gone(error: ClientError) -> ClientError {
     }
 }
 
-/// Runs both directions until one of them ends.
+/// Runs both directions until one of them ends. `ready` is the first response for the viewer.
 async fn relay(
     connection: Connection,
     ready: Response,
@@ -87,6 +89,7 @@ async fn relay(
 /// Forwards the shim's output to the viewer.
 struct OutputRelay {
     reader: tokio::net::unix::OwnedReadHalf,
+    /// Bytes from the shim that have not been parsed into frames yet.
     buffer: bytes::BytesMut,
     outgoing: mpsc::Sender<v1::AttachResponse>,
 }
@@ -97,10 +100,12 @@ impl OutputRelay {
         loop {
             while let Some((frame_kind, body)) = super::client::take_frame(&mut self.buffer)? {
                 match frame_kind {
-                    kind::OUTPUT => self.output(body.freeze()).await?,
-                    kind::SNAPSHOT => self.snapshot(decode(&body)?).await?,
+                    kind::OUTPUT => self.send_output(body.freeze()).await?,
+                    kind::SNAPSHOT => self.send_snapshot(decode(&body)?).await?,
                     kind::DRIVER => self.send(Response::Driver(decode(&body)?)).await?,
+                    // How much of the viewer's input the program has taken.
                     kind::TAKEN => self.send(Response::Taken(decode(&body)?)).await?,
+                    // A query of the program that only the viewer's real terminal can answer.
                     kind::QUERY => self.send(Response::Query(decode(&body)?)).await?,
                     kind::EXIT => {
                         let record: wire::Record = decode(&body)?;
@@ -119,7 +124,7 @@ impl OutputRelay {
         }
     }
 
-    async fn output(&self, body: Bytes) -> Result<(), ClientError> {
+    async fn send_output(&self, body: Bytes) -> Result<(), ClientError> {
         let Some((offset, stream, data)) = wire::parse_output(&body) else {
             return Err(ClientError::Protocol("an output frame without a header".into()));
         };
@@ -127,9 +132,10 @@ impl OutputRelay {
         self.send(Response::Output(v1::AttachOutput { data, offset, stderr })).await
     }
 
-    async fn snapshot(&self, mut snapshot: v1::AttachSnapshot) -> Result<(), ClientError> {
+    async fn send_snapshot(&self, mut snapshot: v1::AttachSnapshot) -> Result<(), ClientError> {
         while snapshot.data.len() > SNAPSHOT_BYTES_MAX {
             let data = snapshot.data.split_to(SNAPSHOT_BYTES_MAX);
+            // Only the first piece carries the scrollback.
             let scrollback = std::mem::take(&mut snapshot.scrollback);
             self.send(Response::Snapshot(v1::AttachSnapshot { data, scrollback, ..snapshot })).await?;
         }
@@ -154,6 +160,7 @@ async fn relay_input(
                     writer.write_all(&wire::raw_frame(kind::INPUT, piece)).await?;
                 }
             }
+            // Input with an offset, which the viewer can resend without any byte being typed twice.
             Some(Request::Typed(v1::AttachTyped { mut offset, data })) => {
                 for piece in data.chunks(wire::CHUNK_BYTES_MAX) {
                     writer.write_all(&wire::typed_frame(offset, piece)).await?;
@@ -161,6 +168,7 @@ async fn relay_input(
                 }
             }
             Some(Request::Resize(size)) => writer.write_all(&wire::frame(kind::RESIZE, &size)).await?,
+            // The viewer's terminal has answered all queries up to this id.
             Some(Request::Answered(id)) => writer.write_all(&wire::frame(kind::ANSWERED, &id)).await?,
             Some(Request::CloseInput(true)) => {
                 writer.write_all(&wire::raw_frame(kind::CLOSE_INPUT, &[])).await?

@@ -1,6 +1,8 @@
-//! Finds running shims of this host that are missing from the data directory, as after restoring it from a backup. A *shim* is the
-//! process that owns one runner's terminal and outlives the agent. Each gets a directory again, so that the agent can take it over like
-//! any other. A shim's `home` is the directory in which it was started and still writes its files.
+//! Finds running shims of this host that have no directory in the agent's data directory. That happens when the data directory is
+//! restored from a backup. Each such shim gets a directory again, so that the agent can take it over like any other.
+//!
+//! A *shim* is the process that owns one runner's terminal and outlives the agent. Its *home* is the directory in which it was started
+//! and still writes its files. Its *identity file* records its pid, its socket and its child process.
 
 use std::io;
 use std::path::Path;
@@ -19,8 +21,8 @@ impl Launcher {
     pub fn recover_stray_shims(&self, runners: &Path) {
         for (pid, key, home) in home::shims() {
             let dir = runners.join(key.to_string());
-            let known = home::is_same(&home, &dir) && matches!(Identity::read(&dir), Ok(Some(_)));
-            if known || matches!(Identity::read(&dir), Ok(Some(identity)) if identity.pid == pid) {
+            let is_in_place = home::is_same(&home, &dir) && matches!(Identity::read(&dir), Ok(Some(_)));
+            if is_in_place || matches!(Identity::read(&dir), Ok(Some(identity)) if identity.pid == pid) {
                 continue;
             }
             let Some(identity) = self.identify(pid, &key, &home, runners) else { continue };
@@ -39,15 +41,17 @@ impl Launcher {
         if let Ok(Some(identity)) = Identity::read(home) {
             return (identity.pid == pid && identity.socket == socket).then_some(identity);
         }
-        let ours = home.parent() == Some(runners);
+        // The home has no readable identity file, so the identity is rebuilt from /proc.
+        let is_ours = home.parent() == Some(runners);
         let start_ticks = |pid| Stat::read(pid).map_or(0, |stat| stat.start_ticks);
         let child = descendants(pid).first().copied().unwrap_or(0);
-        ours.then(|| Identity {
+        is_ours.then(|| Identity {
             pid,
             start_ticks: start_ticks(pid),
             child,
             child_ticks: start_ticks(child),
             socket,
+            // The leaf is the runner's own cgroup directory.
             cgroup: self.host().leaf(&key.to_string()).unwrap_or_default(),
             ..Identity::unknown(key, self.boot_id())
         })

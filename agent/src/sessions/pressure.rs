@@ -1,4 +1,4 @@
-//! Handles memory pressure on this host. When memory is low, the agent tells the cluster, which then places nothing here. When it
+//! Handles memory pressure on this host. When memory is low, the agent tells the cluster, which then places no runner here. When it
 //! is critical, the agent parks sessions: it stops them so that they continue later or elsewhere.
 //!
 //! Parking needs no node. The runner's end is reported like any other, and the cluster sees from its reason that the session must
@@ -22,13 +22,14 @@ use crate::runner::Client;
 use crate::shim::fence::descendants::descendants;
 use crate::shim::identity::Identity;
 
+/// The reason that is reported for the end of a parked session's runner.
 const REASON: &str = "memory_pressure";
-/// The next check comes before the available memory could be used up at this rate.
+/// The assumed worst growth of memory use. The next check comes before the available memory could be used up at this rate.
 const GROWTH_BYTES_PER_MS: u64 = 4 << 20;
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(2);
-/// Pressure is reported for this long after the last low reading. That is longer than the cluster first waits to restart a parked
-/// session, so the session goes to another host.
+/// Pressure is reported for this long after the last low reading. That is longer than the cluster's first delay before it restarts a
+/// parked session, so the session goes to another host.
 const PRESSURE_DURATION: Duration = Duration::from_secs(10);
 /// A session that has not ended in this time no longer delays parking the next one.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -42,7 +43,7 @@ pub(super) struct Rank {
     pub(super) created_ms: Reverse<i64>,
 }
 
-/// Runs as long as the agent does.
+/// Checks the memory, reports pressure and parks sessions, for as long as the agent runs. `gauge` measures the memory.
 pub(super) async fn run(sessions: Arc<Sessions>, gauge: Gauge) {
     let (pressure, pressure_receiver) = watch::channel(false);
     tokio::spawn(report_pressure(Arc::clone(&sessions), pressure_receiver));
@@ -50,17 +51,19 @@ pub(super) async fn run(sessions: Arc<Sessions>, gauge: Gauge) {
     loop {
         // The sessions are listed before the memory is read, so that the reading includes what ended sessions have released.
         let running = running(&sessions);
-        let (cloned, gauge, before) =
+        let (task_sessions, gauge, previous) =
             (Arc::clone(&sessions), gauge.clone(), std::mem::take(&mut next_to_park));
+        // The first few sessions in parking order get the highest OOM scores, `FIRST_SCORES`.
         next_to_park =
             running.iter().take(FIRST_SCORES.len()).map(|(rank, key, _)| (*rank, key.clone())).collect();
         let current = next_to_park.clone();
         let read = blocking(move || {
-            if before != current {
-                rescore(&cloned, &before, &current);
+            if previous != current {
+                rescore(&task_sessions, &previous, &current);
             }
             Ok(gauge.read())
         });
+        // There is one reading for the machine, and one for each control group with a lower limit.
         let readings = read.await.unwrap_or_default();
         let levels = readings.iter().map(|memory| memory.level(sessions.config.memory_reserve_percent));
         let level = levels.max().unwrap_or(Level::Enough);
@@ -70,7 +73,8 @@ pub(super) async fn run(sessions: Arc<Sessions>, gauge: Gauge) {
         pressure.send_if_modified(|was| std::mem::replace(was, is_under_pressure) != is_under_pressure);
         stopping.retain(|key, _| running.iter().any(|(_, other, _)| other == key));
         if level >= Level::Critical {
-            park(&running, &mut stopping, level == Level::Exhausted, available);
+            let force = level == Level::Exhausted;
+            park(&running, &mut stopping, force, available);
         }
         let interval = Duration::from_millis(available / GROWTH_BYTES_PER_MS)
             .clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX);
@@ -79,7 +83,8 @@ pub(super) async fn run(sessions: Arc<Sessions>, gauge: Gauge) {
     }
 }
 
-/// The sessions whose processes are running, in parking order.
+/// The sessions whose processes are running, in parking order. Each `Client` is the connection to the runner's *shim*, the process
+/// that supervises it.
 fn running(sessions: &Sessions) -> Vec<(Rank, RunnerKey, Client)> {
     let is_running = |client: &Client| {
         !matches!(client.observation().state(), RunnerState::Terminated | RunnerState::Failed)
@@ -94,8 +99,8 @@ fn running(sessions: &Sessions) -> Vec<(Rank, RunnerKey, Client)> {
     running
 }
 
-/// Parks one session at a time, since one may free enough. `stopping` has the time at which each was asked to stop. `force` kills
-/// it at once.
+/// Parks one session at a time, since one may free enough. `stopping` holds the sessions that were asked to stop, each with the time
+/// of that request. `force` kills the session at once, even one that is already stopping. `available` is in bytes, and is only logged.
 fn park(
     running: &[(Rank, RunnerKey, Client)],
     stopping: &mut BTreeMap<RunnerKey, Instant>,
@@ -111,16 +116,16 @@ fn park(
         Instant::now()
     });
     let client = client.clone();
-    // The runner's shim (the process that supervises it) may not respond, and must not delay the next check.
+    // The runner's shim may not respond, and must not delay the next check.
     tokio::spawn(async move { client.stop(force, REASON).await });
 }
 
-/// Sets OOM scores so that the kernel, if it must act before this loop does, kills the sessions that would be parked next. It
-/// blocks.
+/// Sets OOM scores so that the kernel, if it must act before this loop does, kills the sessions that would be parked next. Sessions
+/// that are only in `before`, the previous such list, get their normal score back. This function blocks.
 fn rescore(sessions: &Sessions, before: &[(Rank, RunnerKey)], next_to_park: &[(Rank, RunnerKey)]) {
     let former = before
         .iter()
-        .filter(|it| !next_to_park.contains(it))
+        .filter(|session| !next_to_park.contains(session))
         .map(|(rank, key)| (key, session_score(rank.priority)));
     for (key, score) in former.chain(next_to_park.iter().map(|(_, key)| key).zip(FIRST_SCORES)) {
         // The pid of a shim that has exited may have been reused.
@@ -135,8 +140,11 @@ fn rescore(sessions: &Sessions, before: &[(Rank, RunnerKey)], next_to_park: &[(R
     }
 }
 
+/// Tells the cluster of each change in `pressure`. Pressure is reported repeatedly while it lasts, and its end until a node answers.
 async fn report_pressure(sessions: Arc<Sessions>, mut pressure: watch::Receiver<bool>) {
-    let gateway = sessions.gateway("", 0);
+    // The gateway makes calls to the node that this host is connected to. These calls belong to no session.
+    let (no_session, no_epoch) = ("", 0);
+    let gateway = sessions.gateway(no_session, no_epoch);
     while pressure.changed().await.is_ok() {
         loop {
             let is_under_pressure = *pressure.borrow_and_update();

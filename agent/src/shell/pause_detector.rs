@@ -1,6 +1,9 @@
-//! Detects that this host is a virtual machine that was paused. Its monotonic clocks stop during a pause, so its runners miss their
-//! deadlines and may have been started elsewhere meanwhile (rule P12 in docs/protocol.md). The pause shows only when the wall clock is
-//! corrected afterwards and jumps ahead of the time since boot.
+//! Detects that this host is a virtual machine that was paused. The pause shows only when the wall clock is corrected afterwards
+//! and jumps ahead of the time since boot.
+//!
+//! A host keeps a *lease* with the cluster by renewing it. Without renewals its runners are killed at a deadline, so that they can start
+//! elsewhere. The monotonic clocks stop during a pause, so the runners outlive their deadlines and may have been started elsewhere
+//! meanwhile (rule P12 in docs/protocol.md).
 //!
 //! Runners that may have been replaced are then frozen until a node answers a new lease renewal, or until they are killed at their
 //! deadline. Nothing is killed for the jump alone, since setting the clock for any other reason looks the same.
@@ -21,7 +24,7 @@ use crate::runner::Launcher;
 
 /// The smallest jump that counts as a pause. Ordinary clock corrections are smaller, and a shorter pause does not matter, since every
 /// lease is longer.
-const JUMP_MS: i64 = 5000;
+const JUMP_MS_MIN: i64 = 5000;
 
 /// A file in the data directory that exists while runners are frozen, so that a new agent can thaw those that the previous one froze.
 const MARKER: &str = "held-still";
@@ -29,9 +32,10 @@ const MARKER: &str = "held-still";
 /// Whether runners are frozen, and since when.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Pause {
-    /// Wall clock minus time since boot.
+    /// Wall clock minus time since boot, as last measured. It changes when the clock is set.
     ahead_ms: i64,
-    /// When the runners were frozen, in ns of CLOCK_BOOTTIME. The answer to a renewal that was sent after this thaws them.
+    /// When the runners were frozen, in ns of CLOCK_BOOTTIME. `None` if they are not frozen.
+    /// They are thawed when a node answers a renewal that was sent after this time.
     since_ns: Option<u64>,
 }
 
@@ -39,7 +43,7 @@ impl Pause {
     /// Records that the clock was set; returns true if runners must be frozen now.
     fn clock_set(&mut self, ahead_ms: i64, now_ns: u64) -> bool {
         let jump_ms = ahead_ms - std::mem::replace(&mut self.ahead_ms, ahead_ms);
-        if jump_ms < JUMP_MS {
+        if jump_ms < JUMP_MS_MIN {
             return false;
         }
         self.since_ns = Some(now_ns);
@@ -60,13 +64,16 @@ impl Pause {
 #[derive(Debug)]
 pub(super) struct PauseDetector {
     pause: Pause,
+    /// Becomes readable when the wall clock is set. `None` if it could not be created.
     timer: Option<AsyncFd<OwnedFd>>,
+    /// The path of the [`MARKER`] file.
     marker: PathBuf,
 }
 
 impl PauseDetector {
     pub(super) fn new(registry: &Registry) -> Self {
         let marker = registry.dir().root().join(MARKER);
+        // If the previous agent left runners frozen, the answer to any renewal thaws them.
         let since_ns = marker.exists().then_some(0);
         let timer = watch_clock().map_err(|error| warn!(%error, "a paused machine will not be noticed")).ok();
         Self { pause: Pause { ahead_ms: ahead_ms(), since_ns }, timer, marker }
@@ -78,12 +85,12 @@ impl PauseDetector {
         loop {
             let Ok(mut ready) = timer.readable().await else { return std::future::pending().await };
             // The read fails with this error when the clock was set, and only then.
-            let set = ready.try_io(|timer| match rustix::io::read(timer, &mut [0; 8]) {
+            let was_set = ready.try_io(|timer| match rustix::io::read(timer, &mut [0; 8]) {
                 Err(Errno::CANCELED) => Ok(true),
                 Ok(_) => Ok(false),
                 Err(error) => Err(error.into()),
             });
-            if let Ok(Ok(true)) = set {
+            if let Ok(Ok(true)) = was_set {
                 return;
             }
         }
@@ -112,10 +119,11 @@ impl PauseDetector {
     }
 }
 
-/// Freezes or thaws the runners. Those with the policy `keep` are skipped: they are never started elsewhere.
+/// Freezes or thaws the runners. Those with the policy `keep` are skipped: they run on without contact to the cluster, and
+/// are never started elsewhere.
 fn set_all_frozen(launcher: &Launcher, registry: &Registry, frozen: bool) {
-    for (key, client) in registry.all() {
-        if client.lease().is_none_or(|lease| lease.keep) {
+    for (key, shim) in registry.all() {
+        if shim.lease().is_none_or(|lease| lease.keep) {
             continue;
         }
         if let Err(error) = launcher.set_frozen(&registry.dir().runner(&key), frozen) {
@@ -124,6 +132,7 @@ fn set_all_frozen(launcher: &Launcher, registry: &Registry, frozen: bool) {
     }
 }
 
+/// Wall clock minus time since boot.
 fn ahead_ms() -> i64 {
     clock::unix_ms() - i64::try_from(clock::boottime_ns() / 1_000_000).unwrap_or(i64::MAX)
 }
@@ -150,7 +159,7 @@ mod tests {
     #[test]
     fn p12_a_jump_ahead_freezes_runners_until_a_later_renewal_is_answered() {
         let mut pause = Pause::default();
-        assert!(!pause.clock_set(JUMP_MS - 1, 10), "a correction");
+        assert!(!pause.clock_set(JUMP_MS_MIN - 1, 10), "a correction");
         assert!(!pause.clock_set(-60_000, 20), "set back");
         assert!(!pause.on_grant(30), "nothing is frozen");
         assert!(pause.clock_set(60_000, 40));

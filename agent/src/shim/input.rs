@@ -3,7 +3,9 @@
 //! viewer that may type.
 //!
 //! Input may be *counted*: the client names an input id, and the shim counts the bytes that the program got under that id. The client
-//! can then resend after a lost connection, and no byte is typed twice.
+//! can then resend after a lost connection, and no byte is typed twice. The counts are in `self.taken`.
+//!
+//! In every method, `index` is the position in `self.clients` of the connection that is being served.
 
 use stratavore_proto::typed::INPUT_ID_BYTES_MAX;
 use stratavore_proto::v1;
@@ -19,29 +21,31 @@ use crate::clock::boottime_ms;
 type Refusal = (&'static str, String);
 
 impl Shim {
-    /// Handles uncounted input from the connection `self.clients[index]`.
+    /// Handles uncounted input from a viewer.
     pub(super) fn input(&mut self, index: usize, body: &[u8]) {
         if self.check_driver(index) {
             self.program.type_in(body);
         }
     }
 
-    /// Counts this connection's input under the id that its viewer used on earlier connections; returns the count so far.
+    /// Counts this connection's input under the id that its viewer used on earlier connections. Returns the count so far, or
+    /// `None` if `id` is not a valid input id.
     pub(super) fn count_input(&mut self, index: usize, id: &str) -> Option<u64> {
-        if !is_id(id) {
+        if !is_input_id(id) {
             return None;
         }
         self.clients[index].input = Some(CountedInput { id: id.to_owned(), count_changed: false });
         Some(self.register_input_id(id))
     }
 
+    /// Starts or continues the count for `id`, and returns it. If too many ids are counted, one that no connection uses is forgotten.
     fn register_input_id(&mut self, id: &str) -> u64 {
         let inputs = self.clients.iter().filter_map(|client| client.input.as_ref());
         let connected: Vec<&str> = inputs.map(|input| input.id.as_str()).collect();
         self.taken.begin(id, |known| connected.contains(&known))
     }
 
-    /// Handles counted input. Bytes that cannot be passed to the program are not counted, so the viewer keeps them.
+    /// Handles counted input from a viewer. Bytes that cannot be passed to the program are not counted, so the viewer keeps them.
     pub(super) fn typed(&mut self, index: usize, body: &[u8]) {
         let Some((offset, data)) = wire::parse_typed(body) else {
             return self.clients[index].refuse("bad_request", "input without an offset");
@@ -54,6 +58,7 @@ impl Shim {
                 .refuse("bad_request", "attach with an input id to have input counted");
         };
         input.count_changed = true;
+        // Skip the bytes that the program already got.
         let fresh = self.taken.fresh(&input.id, offset, data);
         if !self.finished && self.program.type_in(fresh) {
             self.taken.add(&input.id, fresh.len());
@@ -73,15 +78,15 @@ impl Shim {
     /// Handles the program's terminal queries (such as the cursor position): types the answers that are ready, and forwards to the
     /// driver the queries that only its real terminal can answer.
     pub(super) fn answer_queries(&mut self) {
-        let mut client = self.clients.iter_mut().find(|client| Some(client.id) == self.driver);
-        let driver = match &client {
+        let mut driver_client = self.clients.iter_mut().find(|client| Some(client.id) == self.driver);
+        let driver = match &driver_client {
             Some(client) if client.answers_queries => Driver::Terminal(client.id),
             Some(_) => Driver::CannotAnswer,
             None => Driver::Nobody,
         };
         let mut answers = String::new();
-        while let Some(step) = self.queries.next(driver, boottime_ms()) {
-            match (step, &mut client) {
+        while let Some(action) = self.queries.next(driver, boottime_ms()) {
+            match (action, &mut driver_client) {
                 (QueryAction::Type(answer), _) => answers.push_str(&answer),
                 (QueryAction::Ask(query), Some(client)) => client.offer(wire::frame(kind::QUERY, &query)),
                 (QueryAction::Ask(_), None) => {}
@@ -99,7 +104,7 @@ impl Shim {
         }
     }
 
-    /// Handles input from a client that is not attached.
+    /// Handles uncounted input from a client that is not attached.
     pub(super) fn type_in(&mut self, index: usize, input: wire::Type) {
         match self.try_type(&input.data, input.steal) {
             Ok(()) => self.reply_done(index),
@@ -107,10 +112,11 @@ impl Shim {
         }
     }
 
-    /// Handles counted input from a client that is not attached. Empty input only queries the count.
+    /// Handles counted input from a client that is not attached. The request id serves as the input id. Empty input only
+    /// queries the count.
     pub(super) fn type_once(&mut self, index: usize, once: wire::TypeOnce) {
         let (id, input) = (once.request_id, once.input.unwrap_or_default());
-        if !is_id(&id) {
+        if !is_input_id(&id) {
             return self.clients[index].refuse("bad_request", "a request id has 1 to 64 characters");
         }
         let is_known = self.taken.of(&id).is_some();
@@ -126,6 +132,7 @@ impl Shim {
         self.clients[index].push(wire::frame(kind::TAKEN, &v1::AttachTaken { offset }));
     }
 
+    /// Types `data` for a client that is not attached. With `steal` it does so even while there is a driver.
     fn try_type(&mut self, data: &[u8], steal: bool) -> Result<(), Refusal> {
         if self.finished {
             return Err(("runner_ended", "the command has ended".into()));
@@ -146,6 +153,6 @@ impl Shim {
     }
 }
 
-fn is_id(id: &str) -> bool {
+fn is_input_id(id: &str) -> bool {
     (1..=INPUT_ID_BYTES_MAX).contains(&id.len())
 }

@@ -1,6 +1,6 @@
-//! The listening sockets of a *shim*, the process that owns one runner's terminal. The first is in the agent's socket directory, and is
-//! created before the command starts. A logout may empty that directory, so there is a second one in the runner's own directory.
-//! Creating it is a disk write, so it is delayed, and short commands never get it.
+//! The listening sockets of a *shim*, the process that owns one runner's terminal. The first socket is in the agent's socket directory,
+//! and is created before the command starts. A user's logout may empty that directory, so there is a second socket, the *fallback*, in
+//! the runner's own directory. Creating the fallback is a disk write, so it is delayed, and short commands never get it.
 
 use std::fs::{File, Permissions};
 use std::io;
@@ -42,7 +42,7 @@ pub(super) struct Listeners {
     epoll_fd: OwnedFd,
     listeners: Vec<UnixListener>,
     /// The path of the second socket, until it is created.
-    second: Option<PathBuf>,
+    pending_fallback: Option<PathBuf>,
 }
 
 impl Listeners {
@@ -52,9 +52,9 @@ impl Listeners {
     /// When neither can be made.
     pub(super) fn open(socket: &Path, dir: &Path) -> io::Result<Self> {
         let epoll_fd = epoll::create(epoll::CreateFlags::CLOEXEC)?;
-        let mut listeners = Self { epoll_fd, listeners: Vec::new(), second: None };
+        let mut listeners = Self { epoll_fd, listeners: Vec::new(), pending_fallback: None };
         match listeners.add(socket) {
-            Ok(()) => listeners.second = Some(fallback_socket(dir)),
+            Ok(()) => listeners.pending_fallback = Some(fallback_socket(dir)),
             Err(_) => listeners.add(&fallback_socket(dir))?,
         }
         Ok(listeners)
@@ -62,12 +62,12 @@ impl Listeners {
 
     /// Creates the second socket; later calls do nothing. An error is ignored, since the runner runs without it.
     pub(super) fn open_second(&mut self) {
-        if let Some(path) = self.second.take() {
+        if let Some(path) = self.pending_fallback.take() {
             drop(self.add(&path));
         }
     }
 
-    /// Adds a listener. The directory is locked, so an existing socket of that name is stale.
+    /// Adds a listener. This shim holds the lock on the runner's directory, so an existing socket of that name is stale.
     ///
     /// # Errors
     /// File system errors.

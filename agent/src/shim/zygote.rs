@@ -30,14 +30,15 @@ use super::wire::{Order, Readiness};
 /// The first argument of `stratavore-agent` that selects the zygote.
 pub const ARGUMENT: &str = "zygote";
 
-/// The minimum length of the zygote's second argument. Each forked shim overwrites the inherited command line with its own, which needs
-/// space for a runner id (10 characters), two numbers of up to 20 digits and two separators.
+/// The minimum length of the zygote's second argument, its *title*. Each forked shim overwrites the inherited command line with its
+/// own, which needs space for a runner id (10 characters), two numbers of up to 20 digits and two separators.
 const TITLE_BYTES: usize = 64;
 
 /// Entry of `stratavore-agent zygote`.
 pub fn main() -> ! {
-    let ended = if std::env::args_os().len() > 2 { serve() } else { start_under_systemd() };
-    fork::exit_now(i32::from(ended.is_err()))
+    // Without the title argument, systemd has started this process.
+    let result = if std::env::args_os().len() > 2 { serve() } else { start_under_systemd() };
+    fork::exit_now(i32::from(result.is_err()))
 }
 
 /// The zygote's second argument: the path of its socket, padded to [`TITLE_BYTES`].
@@ -56,6 +57,7 @@ fn start_under_systemd() -> io::Result<()> {
     let listener = UnixListener::bind(socket)?;
     rustix::io::write(rustix::stdio::stdin(), format!("{}\n", std::process::id()).as_bytes())?;
     // From here on it is the same as a zygote that the agent starts itself.
+    // `exec` returns only if it fails.
     Err(Command::new("/proc/self/exe")
         .arg0(COMMAND_NAME)
         .args([ARGUMENT, &title(socket)])
@@ -77,11 +79,12 @@ fn serve() -> io::Result<()> {
     let signals = fork::signal_fd()?;
     let title = Title::find();
     loop {
-        let (agent_exited, signal_pending) = wait(&listener, &signals)?;
+        let (agent_exited, signal_pending) = wait_for_event(&listener, &signals)?;
         if agent_exited || (signal_pending && handle_signals(&signals)) {
             return Ok(());
         }
         while let Ok((stream, _)) = listener.accept() {
+            // Only our own user and root may start shims.
             if !super::is_allowed(&stream) {
                 continue;
             }
@@ -98,7 +101,7 @@ fn serve() -> io::Result<()> {
 }
 
 /// Waits for an event. Returns whether the agent has exited, and whether a signal is pending; if neither, a connection may be waiting.
-fn wait(listener: &UnixListener, signals: &OwnedFd) -> io::Result<(bool, bool)> {
+fn wait_for_event(listener: &UnixListener, signals: &OwnedFd) -> io::Result<(bool, bool)> {
     let stdin = rustix::stdio::stdin();
     let mut fds = [
         PollFd::from_borrowed_fd(stdin, PollFlags::IN),
@@ -142,6 +145,7 @@ fn refuse(mut stream: &UnixStream, error: &io::Error) {
 /// Where the command line of this process lies in its memory.
 #[derive(Debug)]
 pub(super) struct Title {
+    /// The address of its first byte.
     start: u64,
     length: usize,
 }
@@ -184,10 +188,10 @@ mod tests {
     #[test]
     fn the_command_line_is_found_where_the_kernel_reads_it() {
         let title = Title::find().unwrap();
-        let shown = std::fs::read("/proc/self/cmdline").unwrap();
-        assert_eq!(title.length, shown.len());
-        let mut there = vec![0; title.length];
-        std::fs::File::open("/proc/self/mem").unwrap().read_exact_at(&mut there, title.start).unwrap();
-        assert_eq!(there, shown);
+        let cmdline = std::fs::read("/proc/self/cmdline").unwrap();
+        assert_eq!(title.length, cmdline.len());
+        let mut bytes = vec![0; title.length];
+        std::fs::File::open("/proc/self/mem").unwrap().read_exact_at(&mut bytes, title.start).unwrap();
+        assert_eq!(bytes, cmdline);
     }
 }

@@ -1,8 +1,11 @@
 //! Updates the supervisor's state ([`Core`]) with the events that the I/O layer reports about runners, and with the cluster's
 //! acknowledgements of reports.
 //!
-//! The agent first records a *start intent* (the runner's directory on disk) and then spawns the *shim*, the process that owns the
-//! runner's terminal. Each report has a revision number, `rev`. A runner is *settled* once the cluster has acknowledged its end.
+//! To start a runner, the agent first records a *start intent* by creating the runner's directory on disk. It then spawns the *shim*,
+//! the process that owns the runner's terminal. A *report* tells the cluster a runner's state, and has a revision number, `rev`. A runner
+//! is *dirty* while its newest report has not been sent, and *settled* once the cluster has acknowledged its end.
+//!
+//! This file does no I/O. Its functions add [`Effect`]s to `out`, which the I/O layer then carries out.
 
 use stratavore_proto::v1;
 use tracing::{info, warn};
@@ -60,20 +63,22 @@ fn postpone(core: &mut Core, key: &RunnerKey, from: Phase, cause: &str) {
     }
 }
 
+/// Handles a shim that could not be started for lack of a resource, such as disk space or processes.
 fn on_deferred(core: &mut Core, key: &RunnerKey, cause: &str, out: &mut Effects) {
-    let starting = core.runners.get(key).is_some_and(|entry| entry.phase == Phase::Starting);
-    if !starting {
+    let is_starting = core.runners.get(key).is_some_and(|entry| entry.phase == Phase::Starting);
+    if !is_starting {
         return;
     }
     core.starting -= 1;
     postpone(core, key, Phase::Starting, cause);
     give_up_after_attempts(core, key, cause, out);
+    // This does something only if a stop was requested.
     execute_stop(core, key, out);
     start_waiting(core, out);
 }
 
-/// Fails the launch after too many attempts, so that its user sees the cause. A full disk does not count, since space may be freed at
-/// any time.
+/// Counts a failed attempt. After too many it fails the launch, so that its user sees the cause. A full disk does not count, since
+/// space may be freed at any time.
 fn give_up_after_attempts(core: &mut Core, key: &RunnerKey, cause: &str, out: &mut Effects) {
     let Some(entry) = core.runners.get_mut(key).filter(|_| !cause.starts_with(REASON_DISK_FULL)) else {
         return;
@@ -86,6 +91,7 @@ fn give_up_after_attempts(core: &mut Core, key: &RunnerKey, cause: &str, out: &m
     }
 }
 
+/// Stores a new report about a runner, unless the report is outdated or the runner has already ended.
 fn on_observed(core: &mut Core, key: &RunnerKey, mut report: v1::Observation, out: &mut Effects) {
     let Some(entry) = core.runners.get_mut(key) else { return };
     if entry.phase == Phase::Ended || report.rev < entry.report.rev {
@@ -113,6 +119,7 @@ fn on_observed(core: &mut Core, key: &RunnerKey, mut report: v1::Observation, ou
     }
 }
 
+/// Reports a settled runner's end again. The cluster has asked about the runner, and its exit record was read from disk.
 fn on_exit_reread(core: &mut Core, key: &RunnerKey, mut report: v1::Observation) {
     if !is_final(&report) || !core.settled.remove(key) {
         return;
@@ -128,9 +135,9 @@ pub(super) fn on_ack(core: &mut Core, key: &RunnerKey, rev: u64, out: &mut Effec
         entry.acked_rev = entry.acked_rev.max(rev);
     }
     deadline::on_acknowledged(core, key, rev, out);
-    let acknowledged =
+    let end_is_acknowledged =
         core.runners.get(key).is_some_and(|entry| entry.phase == Phase::Ended && entry.report.rev <= rev);
-    if acknowledged {
+    if end_is_acknowledged {
         settle(core, key, out);
         halt::finish_when_done(core, out);
     }

@@ -25,8 +25,10 @@ enum NodeAction {
 }
 
 struct FakeTokenService {
+    /// The TCP proxy between the client and this service, which can cut their connection.
     proxy: CuttableProxy,
     actions: Vec<NodeAction>,
+    /// The id of every request to revoke a token, in order of arrival.
     request_ids: Arc<Mutex<Vec<String>>>,
 }
 
@@ -72,11 +74,13 @@ impl TokenService for FakeTokenService {
 }
 
 struct Fixture {
+    /// The certificates of the fake cluster.
     pki: Pki,
     proxy: CuttableProxy,
     request_ids: Arc<Mutex<Vec<String>>>,
 }
 
+/// Starts a fake node behind a proxy. `key_status` is what the node decides about the client's key in the TLS handshake.
 async fn fixture(key_status: KeyStatus, actions: Vec<NodeAction>) -> Fixture {
     let pki = Pki::new();
     let request_ids = Arc::default();
@@ -85,6 +89,12 @@ async fn fixture(key_status: KeyStatus, actions: Vec<NodeAction>) -> Fixture {
     let address = node(&pki, key_status, Routes::new(TokenServiceServer::new(service))).await;
     proxy.forward_to(listener, address);
     Fixture { pki, proxy, request_ids }
+}
+
+/// A client with the default timeout and without debug output.
+fn client_of(pki: &Pki, endpoints: Vec<String>) -> Client {
+    let (timeout, debug) = (None, false);
+    Client::new(pki.dialer(endpoints), timeout, debug)
 }
 
 /// Returns an address on which nothing listens.
@@ -118,7 +128,7 @@ async fn a_change_is_repeated_with_the_same_request_id() {
         vec![NodeAction::Unavailable, NodeAction::CutConnection, NodeAction::Answer],
     )
     .await;
-    let client = Client::new(fixture.pki.dialer(vec![fixture.proxy.endpoint.clone()]), None, false);
+    let client = client_of(&fixture.pki, vec![fixture.proxy.endpoint.clone()]);
     revoke(&client).await.unwrap();
     let request_ids = fixture.request_ids.lock().unwrap().clone();
     assert_eq!(request_ids.len(), 3);
@@ -138,11 +148,12 @@ async fn a_request_refused_for_clock_skew_is_repeated_with_the_clusters_time() {
         ],
     )
     .await;
-    let client = Client::new(fixture.pki.dialer(vec![fixture.proxy.endpoint.clone()]), None, false);
+    let client = client_of(&fixture.pki, vec![fixture.proxy.endpoint.clone()]);
     revoke(&client).await.unwrap();
     let request_ids: Vec<_> =
         fixture.request_ids.lock().unwrap().iter().map(|id| uuid::Uuid::parse_str(id).unwrap()).collect();
     assert_eq!(request_ids.len(), 2);
+    // The top 48 bits of a UUIDv7 are its time in milliseconds.
     assert_eq!(request_ids[1].as_u128() >> 80, 1_700_000_000_000);
     // A request that may have taken effect is not sent again under a new id.
     assert_eq!(revoke(&client).await.unwrap_err().exit(), Exit::Conflict);
@@ -153,7 +164,7 @@ async fn a_request_refused_for_clock_skew_is_repeated_with_the_clusters_time() {
 #[tokio::test]
 async fn an_id_that_the_caller_chose_is_never_replaced() {
     let fixture = fixture(KeyStatus::Admit, vec![NodeAction::RequestIdExpired]).await;
-    let client = Client::new(fixture.pki.dialer(vec![fixture.proxy.endpoint.clone()]), None, false);
+    let client = client_of(&fixture.pki, vec![fixture.proxy.endpoint.clone()]);
     let chosen = uuid::Uuid::now_v7();
     let revoke = client.mutate("revoke a token", Some(chosen), async |channel, request_id| {
         super::tokens(channel)
@@ -167,7 +178,7 @@ async fn an_id_that_the_caller_chose_is_never_replaced() {
 #[tokio::test]
 async fn another_change_has_another_request_id() {
     let fixture = fixture(KeyStatus::Admit, vec![]).await;
-    let client = Client::new(fixture.pki.dialer(vec![fixture.proxy.endpoint.clone()]), None, false);
+    let client = client_of(&fixture.pki, vec![fixture.proxy.endpoint.clone()]);
     revoke(&client).await.unwrap();
     revoke(&client).await.unwrap();
     let request_ids = fixture.request_ids.lock().unwrap().clone();
@@ -178,8 +189,8 @@ async fn another_change_has_another_request_id() {
 async fn without_quorum_a_change_times_out() {
     let actions = std::iter::repeat_with(|| NodeAction::Unavailable).take(1000).collect();
     let fixture = fixture(KeyStatus::Admit, actions).await;
-    let timeout = Some(Duration::from_millis(300));
-    let client = Client::new(fixture.pki.dialer(vec![fixture.proxy.endpoint.clone()]), timeout, false);
+    let (timeout, debug) = (Some(Duration::from_millis(300)), false);
+    let client = Client::new(fixture.pki.dialer(vec![fixture.proxy.endpoint.clone()]), timeout, debug);
     let failure = revoke(&client).await.unwrap_err();
     assert_eq!(failure.exit(), Exit::Timeout);
     assert!(fixture.request_ids.lock().unwrap().len() > 1);
@@ -189,9 +200,9 @@ async fn without_quorum_a_change_times_out() {
 async fn a_call_is_unreachable_only_if_every_endpoint_fails() {
     let fixture = fixture(KeyStatus::Admit, vec![]).await;
     let (dead, live) = (dead_endpoint().await, fixture.proxy.endpoint.clone());
-    let client = Client::new(fixture.pki.dialer(vec![dead.clone(), live]), None, false);
+    let client = client_of(&fixture.pki, vec![dead.clone(), live]);
     list(&client).await.unwrap();
-    let client = Client::new(fixture.pki.dialer(vec![dead.clone()]), None, false);
+    let client = client_of(&fixture.pki, vec![dead.clone()]);
     let failure = list(&client).await.unwrap_err();
     assert_eq!(failure.exit(), Exit::Unreachable);
     assert!(failure.render().contains(&dead), "{}", failure.render());
@@ -204,7 +215,7 @@ async fn a_silent_endpoint_does_not_hold_up_the_others() {
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoints = [silent.local_addr().unwrap().to_string(), fixture.proxy.endpoint.clone()];
     let time_call = async |endpoints: &[String]| {
-        let client = Client::new(fixture.pki.dialer(endpoints.to_vec()), None, false);
+        let client = client_of(&fixture.pki, endpoints.to_vec());
         let begin = std::time::Instant::now();
         list(&client).await.unwrap();
         begin.elapsed()
@@ -222,10 +233,10 @@ async fn a_silent_endpoint_does_not_hold_up_the_others() {
 #[tokio::test]
 async fn a_removed_key_and_a_foreign_cluster_are_permission_failures() {
     let removed = fixture(KeyStatus::Revoked, vec![]).await;
-    let client = Client::new(removed.pki.dialer(vec![removed.proxy.endpoint.clone()]), None, false);
+    let client = client_of(&removed.pki, vec![removed.proxy.endpoint.clone()]);
     let failure = list(&client).await.unwrap_err();
     assert_eq!(failure.exit(), Exit::Permission, "{}", failure.render());
     assert!(failure.render().contains("removed"), "{}", failure.render());
-    let foreign = Client::new(Pki::new().dialer(vec![removed.proxy.endpoint.clone()]), None, false);
+    let foreign = client_of(&Pki::new(), vec![removed.proxy.endpoint.clone()]);
     assert_eq!(list(&foreign).await.unwrap_err().exit(), Exit::Permission);
 }

@@ -80,6 +80,7 @@ pub(crate) async fn run(app: &App, args: LogsArgs) -> Result<ExitCode> {
         if !args.follow || !advance_to_next_start(app, &name, &mut epoch).await? {
             break;
         }
+        // `--tail` applies only to the first start that is printed.
         args.tail = None;
     }
     printer.finish()?;
@@ -114,8 +115,8 @@ async fn earlier_epoch(app: &App, name: &str, back: u32) -> Result<Epoch> {
         starts.extend(runner.last_start);
     }
     let known = starts.len();
-    let at = usize::try_from(back).ok().and_then(|back| known.checked_sub(back));
-    at.and_then(|at| starts.swap_remove(at).epoch).ok_or_else(|| match known {
+    let index = usize::try_from(back).ok().and_then(|back| known.checked_sub(back));
+    index.and_then(|index| starts.swap_remove(index).epoch).ok_or_else(|| match known {
         0 => Failure::new(Exit::NotFound, format!("{name} has no previous start"))
             .cause("it was started once")
             .next(format!("stratavore logs {name}")),
@@ -125,7 +126,7 @@ async fn earlier_epoch(app: &App, name: &str, back: u32) -> Result<Epoch> {
     })
 }
 
-/// Prints the log of one start, and reconnects whenever the stream is lost.
+/// Prints the log of the start `epoch`, or of the newest start for `None`. Reconnects whenever the stream is lost.
 async fn print_start(
     app: &App,
     runner: &str,
@@ -136,7 +137,7 @@ async fn print_start(
     let mut position = Position::default();
     loop {
         let mut stream = open(app, runner, args, epoch, &position).await?;
-        match copy(&mut stream, &mut position, printer).await? {
+        match print_stream(&mut stream, &mut position, printer).await? {
             None => return Ok(()),
             Some(status) => match app.client()?.classify_error(status) {
                 AttemptError::Refused(status) if status.code() != tonic::Code::Unavailable => {
@@ -166,6 +167,7 @@ pub(crate) async fn print_all(app: &App, runner: &str) -> Result<ExitCode> {
     run(app, args).await
 }
 
+/// Opens the log stream. If something was printed already, the stream resumes shortly before `position`.
 async fn open(
     app: &App,
     runner: &str,
@@ -173,7 +175,7 @@ async fn open(
     epoch: Option<Epoch>,
     position: &Position,
 ) -> Result<Streaming<ReadLogsResponse>> {
-    let resumed = position.next.is_some();
+    let resumed = position.next_offset.is_some();
     let request = ReadLogsRequest {
         runner: runner.to_owned(),
         epoch,
@@ -189,7 +191,7 @@ async fn open(
 }
 
 /// Prints chunks until the stream ends. Returns the status if it ended with an error.
-async fn copy(
+async fn print_stream(
     stream: &mut Streaming<ReadLogsResponse>,
     position: &mut Position,
     printer: &mut Printer,
@@ -197,7 +199,7 @@ async fn copy(
     loop {
         match stream.message().await {
             Ok(Some(chunk)) => {
-                if chunk.dropped_bytes > 0 && position.next.is_none_or(|next| chunk.offset > next) {
+                if chunk.dropped_bytes > 0 && position.next_offset.is_none_or(|next| chunk.offset > next) {
                     view::print_message(&format!(
                         "{} bytes are no longer (or were never) in the log",
                         chunk.dropped_bytes
@@ -214,7 +216,9 @@ async fn copy(
 /// How much of the output has been printed, so that a resumed read prints nothing twice.
 #[derive(Debug, Default)]
 struct Position {
-    next: Option<u64>,
+    /// The offset of the first byte that has not been printed; `None` before the first chunk.
+    next_offset: Option<u64>,
+    /// The timestamp of the newest chunk that was printed.
     time_unix_ms: i64,
 }
 
@@ -222,18 +226,19 @@ impl Position {
     /// Returns the part of a chunk that has not been printed yet, and advances the position past it.
     fn take_unprinted<'a>(&mut self, chunk: &'a ReadLogsResponse) -> &'a [u8] {
         let end = chunk.offset.saturating_add(chunk.data.len() as u64);
-        let known =
-            self.next.map_or(0, |next| next.saturating_sub(chunk.offset).min(chunk.data.len() as u64));
-        if self.next.is_none_or(|next| end > next) {
-            self.next = Some(end);
+        let already_printed =
+            self.next_offset.map_or(0, |next| next.saturating_sub(chunk.offset).min(chunk.data.len() as u64));
+        if self.next_offset.is_none_or(|next| end > next) {
+            self.next_offset = Some(end);
             self.time_unix_ms = chunk.time_unix_ms;
         }
-        &chunk.data[usize::try_from(known).unwrap_or(usize::MAX)..]
+        &chunk.data[usize::try_from(already_printed).unwrap_or(usize::MAX)..]
     }
 }
 
 /// Stdout and stderr, each with a filter of its own.
 struct Printer {
+    /// Stdout at index 0 and stderr at index 1.
     streams: VecDeque<(Sink, LogFilter)>,
 }
 
@@ -247,18 +252,18 @@ impl Printer {
     }
 
     fn print(&mut self, data: &[u8], stderr: bool) -> Result<()> {
-        let (file, filter) = &mut self.streams[usize::from(stderr)];
+        let (sink, filter) = &mut self.streams[usize::from(stderr)];
         let mut out = Vec::with_capacity(data.len());
         filter.push(data, &mut out);
-        Ok(file.write(&out)?)
+        Ok(sink.write(&out)?)
     }
 
     fn finish(&mut self) -> Result<()> {
-        for (file, filter) in &mut self.streams {
+        for (sink, filter) in &mut self.streams {
             let mut out = Vec::new();
             filter.finish(&mut out);
-            file.end_line()?;
-            file.write(&out)?;
+            sink.end_line()?;
+            sink.write(&out)?;
         }
         Ok(())
     }
@@ -278,7 +283,7 @@ mod tests {
         assert_eq!(position.take_unprinted(&chunk(10, "abc", 1)), b"abc");
         assert_eq!(position.take_unprinted(&chunk(0, "0123456789ab", 0)), b"");
         assert_eq!(position.take_unprinted(&chunk(11, "bcde", 2)), b"de");
-        assert_eq!((position.next, position.time_unix_ms), (Some(15), 2));
+        assert_eq!((position.next_offset, position.time_unix_ms), (Some(15), 2));
         assert_eq!(position.take_unprinted(&chunk(20, "x", 3)), b"x");
     }
 }

@@ -72,7 +72,7 @@ pub(crate) async fn run(app: &App, args: TokenArgs) -> Result<ExitCode> {
     match args.command {
         TokenCommand::Create { role, user_role, projects, ttl, labels, request_id } => {
             let roles = roles(user_role.map(|role| role.to_lowercase()), projects);
-            print_created(app, TokenSpec { role, roles, ttl, labels, request_id }).await
+            create_and_print(app, TokenSpec { role, roles, ttl, labels, request_id }).await
         }
         TokenCommand::List => {
             let answer = app
@@ -98,6 +98,8 @@ pub(crate) async fn run(app: &App, args: TokenArgs) -> Result<ExitCode> {
     }
 }
 
+/// Builds the rights that a token gives from `--as` and `--project`. Without projects, `role` applies in every project. With neither,
+/// the result is `None`, which leaves the choice to the cluster.
 fn roles(role: Option<String>, projects: Vec<String>) -> Option<Roles> {
     if projects.is_empty() {
         return role.map(|global| Roles { global, ..Roles::default() });
@@ -109,16 +111,16 @@ fn roles(role: Option<String>, projects: Vec<String>) -> Option<Roles> {
     })
 }
 
-async fn print_created(app: &App, spec: TokenSpec) -> Result<ExitCode> {
+async fn create_and_print(app: &App, spec: TokenSpec) -> Result<ExitCode> {
     if spec.role == TokenRole::Api {
-        return print_for_api(app, spec).await;
+        return create_and_print_api_token(app, spec).await;
     }
-    let (role, is_default) = (spec.role, spec.roles.is_none());
+    let (role, has_default_rights) = (spec.role, spec.roles.is_none());
     let (token, answer) = create(app, spec).await?;
-    let text = token.reveal();
-    let line = join_line(role, &text, &answer.join_addresses);
+    let secret = token.reveal();
+    let line = join_line(role, &secret, &answer.join_addresses);
     let info = answer.token.unwrap_or_default();
-    if role == TokenRole::User && is_default {
+    if role == TokenRole::User && has_default_rights {
         let rights = match info.roles.as_ref().filter(|roles| roles.global != "admin") {
             Some(roles) => format!("the role {} in every project", roles.global),
             None => "all rights, as always in this cluster".into(),
@@ -126,10 +128,10 @@ async fn print_created(app: &App, spec: TokenSpec) -> Result<ExitCode> {
         view::print_message(&format!("this token gives {rights}; --as and --project choose otherwise"));
     }
     if app.output() == Output::Json {
-        json::print(&List::new("TokenList", vec![TokenJson::from(&info).with_secret(&text, &line)]))?;
+        json::print(&List::new("TokenList", vec![TokenJson::from(&info).with_secret(&secret, &line)]))?;
         return OK;
     }
-    view::print(&format!("{}\n{line}\n", text.as_str()))?;
+    view::print(&format!("{}\n{line}\n", secret.as_str()))?;
     let until = view::time::rfc3339(info.expires_at_unix_ms).unwrap_or_default();
     view::print_message(&format!(
         "valid once, until {until}; shown only now. The second line joins with it."
@@ -137,9 +139,10 @@ async fn print_created(app: &App, spec: TokenSpec) -> Result<ExitCode> {
     OK
 }
 
-async fn print_for_api(app: &App, spec: TokenSpec) -> Result<ExitCode> {
+async fn create_and_print_api_token(app: &App, spec: TokenSpec) -> Result<ExitCode> {
     let (token, info) = create_for_api(app, spec).await?;
     if app.output() == Output::Json {
+        // An API token has no command line for joining, so that field is empty.
         json::print(&List::new("TokenList", vec![TokenJson::from(&info).with_secret(&token, "")]))?;
         return OK;
     }

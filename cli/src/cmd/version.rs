@@ -19,8 +19,11 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Serialize)]
 struct VersionJson {
+    /// This program's version.
     client: &'static str,
+    /// The version of the node that answered.
     node: Option<String>,
+    /// The cluster's id.
     cluster: Option<String>,
 }
 
@@ -46,6 +49,7 @@ pub(crate) async fn run(app: &App) -> Result<ExitCode> {
 
 /// Returns a node's version and the cluster's id.
 async fn node_version(app: &App) -> Result<(String, String)> {
+    // A stale read is answered from the node's own state, so it works without a quorum.
     let request = app.client()?.read_within(NODE_TIMEOUT, "ask for the version", async |channel| {
         client::cluster(channel)
             .get_status(GetStatusRequest { read: Some(ReadOptions { stale: true }), local: false })

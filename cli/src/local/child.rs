@@ -1,5 +1,5 @@
-//! Starts the nodes and agents (the members) of the local cluster that `up` runs on this machine. Each gets its own process
-//! group, so that Ctrl-C in a terminal does not reach it.
+//! Starts the nodes and agents (the members) of the local cluster that `stratavore up` runs on this machine. Each gets its own
+//! process group, so that Ctrl-C in a terminal does not reach it.
 
 use std::io;
 use std::process::Stdio;
@@ -15,7 +15,7 @@ use super::servers::Servers;
 /// The format in which the members write their logs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LogFormat {
-    /// The members' default for a file, which is JSON.
+    /// JSON, which a member writes by default when its output goes to a file.
     Json,
     /// Readable text, for `up --foreground`.
     Human,
@@ -48,8 +48,8 @@ pub(crate) fn start(
         command.args(["--log-format", "human"]);
     }
     if member.ports.is_some() {
-        // Point the node at the local Postgres and RabbitMQ, if any. `up` has already checked their file, so an error here does
-        // not stop the node.
+        // Point the node at the local Postgres and RabbitMQ, if any. `up` has already checked the file that describes these
+        // servers, so an error in reading it here does not stop the node.
         command.envs(Servers::load(layout).unwrap_or_default().environment());
     }
     let log = open_log(&member.log)?;

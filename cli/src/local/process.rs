@@ -1,5 +1,5 @@
-//! Finds, signals and waits for the processes of the local cluster. A process is identified by its pid and its start time, so a
-//! new process that reuses the pid is never mistaken for it.
+//! Finds, signals and waits for the processes of the cluster that `stratavore up` runs on this machine. A process is identified by its
+//! pid and its start time, so a new process that reuses the pid is never mistaken for it.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -38,11 +38,11 @@ impl Process {
     /// Waits until this dead process is no longer a zombie, or until `limit` has passed.
     pub(crate) async fn wait_until_reaped(self, limit: Duration) {
         const POLL_INTERVAL: Duration = Duration::from_millis(50);
-        let entry = std::path::PathBuf::from(format!("/proc/{}", self.pid));
+        let proc_dir = std::path::PathBuf::from(format!("/proc/{}", self.pid));
         let reaped = async {
             // A zombie has an entry in /proc, but `find` does not return it. If `find` returns a process, the pid has been
             // reused.
-            while Self::find(self.pid).is_none() && entry.exists() {
+            while Self::find(self.pid).is_none() && proc_dir.exists() {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
@@ -97,7 +97,9 @@ impl Process {
 /// How a process was stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stopped {
+    /// It exited within the grace period after SIGTERM.
     ByItself,
+    /// It needed SIGKILL.
     Killed,
 }
 

@@ -8,11 +8,12 @@ use tokio::process::Command;
 
 use crate::errors::{Exit, Failure, Result};
 
-/// Runs a program with `input` on its stdin. `operation` completes the error message "cannot …".
+/// Runs a program with `input` on its stdin. `operation` completes the error message "cannot …". `log` is not written here:
+/// it is the file that the error points the user to.
 ///
 /// # Errors
 /// Fails when the program cannot be started or exits with an error. The failure repeats the program's `error:`, `cause:` and
-/// `next:` lines.
+/// `next:` lines. A `next:` line tells the user what to do next.
 pub(crate) async fn run(
     mut command: Command,
     input: Option<&str>,
@@ -32,15 +33,15 @@ pub(crate) async fn run(
         return Ok(());
     }
     let stderr_text = String::from_utf8_lossy(&output.stderr);
-    let line = |label: &str| {
+    let text_after = |label: &str| {
         stderr_text.lines().rev().find_map(|line| line.strip_prefix(label)).map(|l| l.trim().to_owned())
     };
-    let Some(error) = line("error:") else {
+    let Some(error) = text_after("error:") else {
         let last = stderr_text.lines().last().unwrap_or("it said nothing").to_owned();
         return Err(failed(format!("{last} ({})", output.status)).next(format!("see {}", log.display())));
     };
-    let cause = line("cause:").map_or_else(|| error.clone(), |cause| format!("{error}: {cause}"));
-    Err(failed(cause).next(line("next:").unwrap_or_else(|| "stratavore doctor".to_owned())))
+    let cause = text_after("cause:").map_or_else(|| error.clone(), |cause| format!("{error}: {cause}"));
+    Err(failed(cause).next(text_after("next:").unwrap_or_else(|| "stratavore doctor".to_owned())))
 }
 
 #[cfg(test)]

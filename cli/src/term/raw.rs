@@ -12,7 +12,7 @@ use stratavore_proto::v1;
 
 /// Resets every mode that a program may have changed to what a shell expects: mouse, focus reports, bracketed paste, synchronised output,
 /// cursor keys, keypad, insert mode, wrap, reverse video, kitty keyboard and modifyOtherKeys, cursor shape, scroll region. Only the last
-/// sequence moves the cursor, to the top left corner.
+/// sequence, for the scroll region, moves the cursor: to the top left corner.
 const RESET: &[u8] = b"\x1b[?9l\x1b[?1000l\x1b[?1001l\x1b[?1002l\x1b[?1003l\x1b[?1005l\x1b[?1006l\x1b[?1015l\
     \x1b[?1016l\x1b[?1004l\x1b[?2004l\x1b[?2026l\x1b[?2031l\x1b[?2048l\x1b[?1l\x1b>\x1b[4l\x1b[?7h\x1b[?5l\
     \x1b[<99u\x1b[=0u\x1b[>4m\x1b[0 q\x1b[r";
@@ -32,7 +32,7 @@ const TITLE_POP: &[u8] = b"\x1b[23;0t";
 /// Resets the kitty keyboard flags. It is needed again after leaving the alternate screen, because each screen has its own flags.
 const KEYBOARD_RESET: &[u8] = b"\x1b[<99u\x1b[=0u";
 
-/// The modes of stdin before it was first lent.
+/// The termios settings of stdin before the terminal was first lent.
 static ORIGINAL_TERMIOS: OnceLock<Termios> = OnceLock::new();
 
 /// Restores the original termios settings, and writes nothing. It is for exits that run no destructors.
@@ -56,6 +56,7 @@ pub(crate) struct TerminalState {
 /// Keeps the terminal in raw mode. Dropping it restores the terminal, also during a panic or after a signal.
 #[derive(Debug)]
 pub(crate) struct LentTerminal {
+    /// A duplicate of stdin.
     input: OwnedFd,
     /// The original termios settings of stdin; `None` if stdin is not a terminal.
     cooked: Option<Termios>,
@@ -79,7 +80,7 @@ impl LentTerminal {
         Ok(terminal)
     }
 
-    /// Sets raw mode, also again after the program was stopped and resumed.
+    /// Sets raw mode. Call it again after this process was suspended and resumed.
     ///
     /// # Errors
     /// When the mode cannot be set.
@@ -125,10 +126,11 @@ fn reset_trailer(state: &TerminalState) -> Vec<u8> {
     write(&state.undo);
     write(RESET);
     if state.alternate {
+        // This sequence leaves the alternate screen.
         write(b"\x1b[?1049l");
     } else {
         write(RESTORE_CURSOR);
-        // Leaving an alternate screen that is not on moves the cursor on some terminals.
+        // Leave the alternate screen anyway. On some terminals that moves the cursor if the screen is not on, so save the cursor first.
         write(SAVE_CURSOR);
         write(b"\x1b[?1049l");
         write(RESTORE_CURSOR);
@@ -181,7 +183,7 @@ impl Sink {
     }
 
     /// # Errors
-    /// When it is closed.
+    /// When the output is closed.
     pub(crate) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.mid_line = bytes.last().map_or(self.mid_line, |last| *last != b'\n');
         self.file.write_all(bytes)
@@ -190,7 +192,7 @@ impl Sink {
     /// Ends an unfinished line on a terminal. Nothing is added to a file or pipe, which must get the exact bytes.
     ///
     /// # Errors
-    /// When it is closed.
+    /// When the output is closed.
     pub(crate) fn end_line(&mut self) -> io::Result<()> {
         if self.mid_line && self.file.is_terminal() { self.write(b"\n") } else { Ok(()) }
     }

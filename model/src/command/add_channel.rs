@@ -15,7 +15,7 @@ use crate::state::State;
 use crate::time::Millis;
 use crate::tx::Tx;
 
-/// Creates a channel for the caller, which receives events from now on. The API has checked formats and lengths.
+/// Creates a channel for the caller. It gets only the events that happen from now on. The API has checked formats and lengths.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AddChannel {
     /// The new channel's id, which is the same in every retry of the request.
@@ -23,9 +23,10 @@ pub struct AddChannel {
     pub name: String,
     pub destination: Destination,
     pub preferences: Preferences,
+    /// The key that signs the buttons and links in the channel's messages.
     pub secret_key: SecretBytes,
-    /// Whether to replace a channel of the same name. It then keeps its id and its undelivered events, so that a user can correct a wrong
-    /// credential without losing messages.
+    /// Whether to replace a channel of the same name. The replacement keeps the old id and the undelivered events, so that a user can
+    /// correct a wrong credential without losing messages.
     pub replace: bool,
 }
 
@@ -35,6 +36,7 @@ impl CommandHandler for AddChannel {
     const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     /// The hash leaves out the secrets, because `cluster export` shows it and a short secret could be guessed from it.
+    /// `destination.shown` is the form of the destination that lists and the audit log show.
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(&(&self.name, &self.destination.shown, &self.preferences, self.replace))
     }
@@ -75,8 +77,9 @@ impl CommandHandler for AddChannel {
             }
             None => {
                 self.check_can_add(tx.state(), owner)?;
-                let epoch = tx.epoch();
-                let event = EventId { incarnation: epoch.incarnation, index: epoch.index, ordinal: u32::MAX };
+                // All events up to and including those of this log entry count as delivered.
+                let entry = tx.epoch();
+                let event = EventId { incarnation: entry.incarnation, index: entry.index, ordinal: u32::MAX };
                 let done = Cursor { event, reminded: Millis(0) };
                 (self.id.clone(), Progress { done, ..Progress::default() })
             }
@@ -91,12 +94,13 @@ impl CommandHandler for AddChannel {
 }
 
 impl AddChannel {
+    /// Refuses an id that is in use, and a channel beyond the limits on their number.
     fn check_can_add(&self, state: &State, owner: &UserName) -> Result<(), Rejected> {
         if state.channel(&self.id).is_some() {
             return Err(Rejected::new(Code::IdTaken, "a channel has that id", "use a new request id"));
         }
-        let own = state.channels().filter(|channel| channel.owner == *owner).count();
-        if own >= CHANNELS_PER_PERSON_MAX || state.channels().len() >= CHANNELS_MAX {
+        let owned_count = state.channels().filter(|channel| channel.owner == *owner).count();
+        if owned_count >= CHANNELS_PER_PERSON_MAX || state.channels().len() >= CHANNELS_MAX {
             let message = format!(
                 "a person has at most {CHANNELS_PER_PERSON_MAX} channels, and a cluster {CHANNELS_MAX}"
             );
@@ -150,10 +154,12 @@ mod tests {
         };
         lab.user(Command::AddChannel(Box::new(add))).unwrap();
         lab.create_project("web", 5).unwrap();
+        // Checking the state after each of so many commands would take too long.
         lab.checked = false;
         for _ in 0..1100 {
             lab.set_quota("web", 7).unwrap();
         }
+        // Events are stored in segments. Both segments survive a trim after two days, and the older one is gone after four.
         for segments in [2, 1] {
             lab.pass(2 * DAY_MS);
             let events = EventRetention { age_ms: 0, count: 1, bytes: 0 };

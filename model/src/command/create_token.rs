@@ -22,13 +22,14 @@ use crate::tx::Tx;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct CreateToken {
     pub id: TokenId,
+    /// What kind of member may join with it, such as a host or a user.
     pub role: Role,
-    /// 0 = [`crate::token::TTL_MS_DEFAULT`].
+    /// How long the token is valid; 0 = [`crate::token::TTL_MS_DEFAULT`].
     pub ttl_ms: u64,
     /// The labels that the joining host gets. Only a token for a host may have any.
     pub labels: Labels,
     pub secret_sha256: [u8; 32],
-    /// The roles of the person who joins with it; none = admin.
+    /// The rights of the person who joins with it, such as developer in a project; none = admin. This is unrelated to `role`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub roles: Option<Arc<Roles>>,
 }
@@ -94,6 +95,7 @@ mod tests {
     use crate::Command;
     use crate::lab::Lab;
 
+    /// Creates a token for a host, after `change` has edited the command.
     fn create(lab: &mut Lab, change: impl FnOnce(&mut CreateToken)) -> Result<crate::Reply, Rejected> {
         let mut create = lab.token_command(Role::Host);
         change(&mut create);

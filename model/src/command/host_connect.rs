@@ -1,12 +1,17 @@
 //! The replicated command `HostConnect` admits a host whose agent has connected. It carries the agent's hello: facts about the machine and
 //! the full list of its runners, which this command reconciles with the state.
 //!
-//! An epoch is one start of a runner. A host epoch is the period from a host's admission until it reboots or is fenced. A fence is the
-//! leader's declaration that runners on a silent host are dead, so that they may start elsewhere; it is said to cover those runners. A
-//! runner is lost while the cluster cannot tell whether it runs. A recovery is a restore from a backup or a forced recovery of a lost
-//! quorum; both can lose the newest log entries. A lease is unbounded if the host's runners have no deadline at which they stop without
-//! contact. Cluster version 6 fixed bugs of the first release; until an operator raises a cluster to that version, the old behaviour stays,
-//! so that old and new nodes apply entries identically.
+//! - An *epoch* is one start of a runner. A *host epoch* is the period from a host's admission until it reboots or is fenced. Each is
+//!   identified by the log position at which it began. `tx.epoch()` is the position of the entry that is being applied.
+//! - A *fence* is the leader's declaration that runners on a silent host are dead, so that they may start elsewhere. It *covers* them.
+//! - A runner is *lost* while the cluster cannot tell whether it runs.
+//! - A *recovery* is a restore from a backup, or a forced recovery of a lost quorum. Both can lose the newest log entries, and both raise
+//!   the cluster's *incarnation*. A host is then *unlisted* until it has sent the list of its runners.
+//! - A host's *lease* is *bounded* if its runners have a deadline at which they stop without contact, and *unbounded* if they have none.
+//!   It is *bounding* until the host confirms that they have one.
+//!
+//! Cluster version 6 fixed bugs of the first release. The old behaviour stays until an operator raises a cluster to that version, so that
+//! old and new nodes apply entries identically.
 
 mod boots;
 mod version_5;
@@ -30,19 +35,21 @@ use crate::row::Row;
 use crate::runner::{Lost, Marks, OnDisconnect, RunnerRecord, RunnerSpec, RunnerState, Want};
 use crate::tx::Tx;
 
-/// The agent's hello. The gateway, which is the node that the agent connected to, proposes it.
+/// The agent's hello. The `gateway` proposes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostConnect {
     pub host: HostId,
+    /// The kernel's id of the machine's current boot.
     pub boot_id: String,
     pub facts: HostFacts,
     pub agent_version: String,
+    /// The node that the agent connected to.
     pub gateway: NodeId,
     /// The number of this connection. The agent increments it and stores it on its disk.
     pub connection: u64,
     /// The newest log position whose placements the agent has received, if any (rule P14 in docs/protocol.md).
     pub seen: Option<Epoch>,
-    /// All runners on the host: live ones, and ended ones that were not acknowledged yet.
+    /// All runners on the host: live ones, and ended ones whose end the cluster has not acknowledged yet.
     pub observations: Vec<Observation>,
 }
 
@@ -76,7 +83,7 @@ impl CommandHandler for HostConnect {
         self.check_covered(&host)?;
         let host = if previous_boot_is_back { mark_cloned(tx, host) } else { host };
         let becomes_ready = host.state != HostState::Ready || rebooted;
-        let before = host.clone();
+        let old_record = host.clone();
         let host =
             HostRecord { unlisted: host.unlisted || (is_version_6 && self.brings_runners(&host)), ..host };
         let host = match host.host_epoch {
@@ -90,7 +97,7 @@ impl CommandHandler for HostConnect {
         }
         tx.put_host(host);
         if is_version_6 && rebooted {
-            boots::mark_earlier_boot(tx, &before);
+            boots::mark_earlier_boot(tx, &old_record);
         }
         let acknowledged = self.apply_list(tx);
         if is_version_6 {
@@ -138,11 +145,13 @@ impl HostConnect {
         Err(Rejected::new(Code::CoveredAlive, message, "end them, then connect again"))
     }
 
+    /// Checks that there is a boot id, and the limits on the texts, features and slots.
     fn check_texts(&self) -> Result<(), Rejected> {
         let texts = [&self.boot_id, &self.agent_version];
-        let long = |text: &&String| text.len() > TEXT_BYTES_MAX;
-        let facts = self.facts.features.iter().collect::<Vec<_>>();
-        if texts.iter().chain(&facts).any(long) || facts.len() > FEATURES_MAX || self.boot_id.is_empty() {
+        let is_too_long = |text: &&String| text.len() > TEXT_BYTES_MAX;
+        let features = self.facts.features.iter().collect::<Vec<_>>();
+        let has_long_text = texts.iter().chain(&features).any(is_too_long);
+        if has_long_text || features.len() > FEATURES_MAX || self.boot_id.is_empty() {
             let message = "a hello needs a boot id, and short facts";
             return Err(Rejected::bad_argument("facts", message, "update the agent"));
         }
@@ -153,8 +162,10 @@ impl HostConnect {
         Ok(())
     }
 
+    /// Returns the host's record in the state `Ready`, with the facts of this hello.
     fn updated(&self, tx: &Tx<'_>, host: HostRecord, rebooted: bool, is_version_6: bool) -> HostRecord {
-        // A hello from an ended boot can arrive after that of the next boot, which must then not be taken for a returning earlier boot.
+        // A hello from an ended boot can arrive after the hello of the next boot. The newer boot must then not be recorded as the
+        // previous one, or its next hello would look like that of a second machine.
         let late = is_version_6 && self.connection < host.connection;
         let since = if host.state == HostState::Ready { host.since } else { tx.now() };
         HostRecord {
@@ -176,6 +187,7 @@ impl HostConnect {
         }
     }
 
+    /// Applies the report of each listed runner, and returns the keys with which the reports are acknowledged.
     fn apply_list(&self, tx: &mut Tx<'_>) -> Vec<ObservedKey> {
         let mut acknowledged = Vec::with_capacity(self.observations.len());
         let mut unknown = tx.state().host(self.host).map_or(0, |host| host.unknown_runners);
@@ -196,8 +208,8 @@ impl HostConnect {
     }
 }
 
-/// Marks a runner as lost because the host's list lacks it. This replaces `HostUnreachable`, so that only a report about the runner clears
-/// the mark, not a lease renewal (rule P14).
+/// Marks a runner as lost because the host's list lacks it. The mark replaces an earlier `Lost::HostUnreachable`, which a lease renewal
+/// would clear. Only a report about the runner clears this one (rule P14).
 fn mark_not_listed(tx: &mut Tx<'_>, runner: RunnerRecord) {
     let lost = runner.lost.filter(|lost| *lost != Lost::HostUnreachable);
     mark_lost(tx, RunnerRecord { lost, ..runner }, Lost::NotListed);
@@ -206,8 +218,8 @@ fn mark_not_listed(tx: &mut Tx<'_>, runner: RunnerRecord) {
 /// Maximum runners in one hello: more than a host can run, and about as many as fit in an entry.
 pub const LISTED_MAX: usize = 65_536;
 
-/// The most unknown runners that are recorded for one host between recoveries (rule P14). That is as many as the lost entries may have
-/// given it. Further ones keep running, but are not shown.
+/// The most unknown runners that are recorded for one host between recoveries (rule P14). That is as many as the log entries that
+/// a recovery has lost may have placed on it. Further ones keep running, but are not shown.
 const UNKNOWN_RUNNERS_MAX: u32 = 8192;
 
 /// Maximum features per host.
@@ -218,20 +230,22 @@ pub(super) const ORPHANED: &str = "orphaned";
 
 /// Gives the host a new host epoch, which begins with this entry (rule P3), and sets its lease (rule P13). The cluster's only host gets an
 /// unbounded lease. After a recovery the host must first confirm that its runners have deadlines. A fresh boot has no runner that could
-/// lack one. A host that returns after a fence keeps what it had.
+/// lack one. A host that returns after a fence keeps the kind of lease that it had.
 fn new_host_epoch(tx: &Tx<'_>, host: HostRecord, rebooted: bool) -> HostRecord {
     let cluster = tx.state().cluster();
-    let fresh = rebooted || host.boot_id.is_empty();
+    let is_fresh_boot = rebooted || host.boot_id.is_empty();
     let bound = match () {
         () if tx.state().hosts_present() == 1 => LeaseBound::Unbounded,
         () if host.unlisted => LeaseBound::Bounding,
-        () if fresh => LeaseBound::Bounded,
+        () if is_fresh_boot => LeaseBound::Bounded,
         () => host.lease.bound,
     };
-    let kept = if fresh && !host.unlisted { 0 } else { host.lease.widened_ms };
+    // `widened_ms` is the longest extension of the lease that the host may have received during cluster maintenance.
+    let kept = if is_fresh_boot && !host.unlisted { 0 } else { host.lease.widened_ms };
     let widened_ms = kept.max(cluster.map_or(0, |cluster| cluster.maintenance_extension_ms(tx.now())));
     let ttl_ms = cluster.map_or(host.lease.ttl_ms, |cluster| cluster.lease.ttl_ms);
     let at = tx.epoch();
+    // `fenced` holds the host epoch that ended last.
     let old = host.host_epoch.or(host.fenced);
     HostRecord {
         host_epoch: Some(at),
@@ -244,7 +258,7 @@ fn new_host_epoch(tx: &Tx<'_>, host: HostRecord, rebooted: bool) -> HostRecord {
     }
 }
 
-/// Clears the host's unconfirmed reboot if no runner waits for the confirmation.
+/// Clears the host's record of a reboot if no runner of the earlier boot still waits for proof that the boot has ended.
 fn forget_settled_reboot(tx: &mut Tx<'_>, host: HostId) {
     let host = tx.state().host(host).filter(|host| host.rebooted.is_some()).cloned();
     if let Some(host) = host.filter(|host| reboot_waiting(tx.state(), host.id).is_empty()) {
@@ -252,7 +266,7 @@ fn forget_settled_reboot(tx: &mut Tx<'_>, host: HostId) {
     }
 }
 
-/// Cordons a host whose identity two machines share, and emits an alert (rule P8).
+/// Cordons a host whose identity two machines share, so that it gets no new runners, and emits an alert (rule P8).
 fn mark_cloned(tx: &mut Tx<'_>, host: HostRecord) -> HostRecord {
     tx.host_event(EventKind::SystemAlert, &host, &clone_message(&host));
     if !host.cordoned {
@@ -273,13 +287,14 @@ fn clone_message(host: &HostRecord) -> String {
     format!("host {} has come back to an earlier boot: two machines share its identity", host.name)
 }
 
-/// Adopts an epoch of a known runner that the host got in entries that a recovery has lost (rule P30).
+/// Takes over a start of a known runner that is newer than the one in the state. The host got that start in log entries that a
+/// recovery has lost (rule P30).
 fn adopt_newer(tx: &mut Tx<'_>, host: HostId, observation: &Observation) {
     let state = tx.state();
     let (Some(runner), Some(host)) = (state.runner(observation.runner), state.host(host)) else { return };
     let newer = Some(observation.epoch) > runner.epoch;
-    // If the runner has ended both here and on the host, there is nothing to adopt. If it has ended only here, the lost entries restarted
-    // it.
+    // If the runner has ended both in the state and on the host, there is nothing to adopt. If it has ended only in the state, the lost
+    // entries restarted it.
     let ended_on_both = !runner.is_live() && observation.state.is_ended();
     // The runner has been placed again since the recovery, so this report is outdated.
     let outdated = Some(observation.epoch.incarnation) < runner.launched_in;
@@ -292,11 +307,12 @@ fn adopt_newer(tx: &mut Tx<'_>, host: HostId, observation: &Observation) {
     if is_version_6 && elsewhere {
         return;
     }
+    // A user has killed the runner since the recovery, so the adopted start must be stopped too.
     let killed = is_version_6 && runner.marks.killed_in == Some(tx.epoch().incarnation);
-    let free = state.live_runner_named(&runner.name).is_none_or(|other| other.id == runner.id);
-    let name = format!("{ORPHANED}-{}", runner.id).parse().ok().filter(|_| !free);
+    let name_is_free = state.live_runner_named(&runner.name).is_none_or(|other| other.id == runner.id);
+    let new_name = format!("{ORPHANED}-{}", runner.id).parse().ok().filter(|_| !name_is_free);
     let runner = RunnerRecord {
-        name: name.unwrap_or_else(|| runner.name.clone()),
+        name: new_name.unwrap_or_else(|| runner.name.clone()),
         state: RunnerState::Starting,
         lost: None,
         want: if runner.is_live() || killed { runner.want } else { Want::Run },
@@ -319,8 +335,8 @@ fn adopt_newer(tx: &mut Tx<'_>, host: HostId, observation: &Observation) {
     tx.put_runner(runner);
 }
 
-/// Records a live runner that the cluster does not know in the project `orphaned`, where an operator can see and kill it (rule P14).
-/// Returns whether it counts towards [`UNKNOWN_RUNNERS_MAX`].
+/// Records a live runner that the cluster does not know. It goes into the project `orphaned`, where an operator can see and kill it
+/// (rule P14). Returns whether it counts towards [`UNKNOWN_RUNNERS_MAX`].
 fn record_orphan(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> bool {
     let (Ok(project), Ok(name)) =
         (ORPHANED.parse::<ProjectName>(), format!("{ORPHANED}-{}", observation.runner).parse())

@@ -7,11 +7,12 @@ use crate::limits::truncate_text;
 use crate::reply::Reply;
 use crate::tx::Tx;
 
-/// It is safe to apply this twice.
+/// Updates a channel's progress in fetching answers. It is safe to apply this twice.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NoteListening {
+    /// The channel's id.
     pub channel: String,
-    /// The service's id of the last answer that the leader acted on. `None` leaves it unchanged.
+    /// The id that the notification service gave to the last answer that the leader acted on. `None` keeps the stored id.
     pub last_answer_id: Option<String>,
     /// Why fetching from the service fails; empty = it works.
     pub failure: String,
@@ -29,6 +30,7 @@ impl CommandHandler for NoteListening {
             if let Some(answer_id) = &self.last_answer_id {
                 progress.last_answer_id = truncate_text(answer_id);
             }
+            // A failure that continues keeps the time at which it began. An empty text clears the failure.
             progress.answers_failure =
                 Failure::after(progress.answers_failure.as_ref(), &self.failure, tx.now());
             tx.put(row.into());

@@ -6,8 +6,8 @@ use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6}
 use crate::reply::{Code, Rejected, Reply};
 use crate::tx::Tx;
 
-/// This succeeds only once. Its proposer therefore knows that the nodes' stores are empty because they are new, not because they have lost
-/// data (rule S4 in docs/protocol.md).
+/// This succeeds only once in a cluster. The node whose proposal succeeds therefore knows that the nodes' stores are empty because they
+/// are new, not because they have lost data (rule S4 in docs/protocol.md).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenStore {}
 

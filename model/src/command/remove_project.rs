@@ -1,5 +1,4 @@
-//! The replicated command `RemoveProject`, behind `stratavore projects remove`. An ended runner is settled once it is proven that none of
-//! its processes is left.
+//! The replicated command `RemoveProject`, behind `stratavore projects remove`. It is refused while the project is in use.
 
 use serde::Serialize;
 
@@ -14,7 +13,7 @@ use crate::secret::holder;
 use crate::state::State;
 use crate::tx::Tx;
 
-/// Removes a project with its ended runners, secrets and budgets, which a later project of that name must not inherit.
+/// Removes a project together with its secrets, budgets and ended runners. A later project of that name must not inherit them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RemoveProject {
     pub project: ProjectName,
@@ -45,7 +44,9 @@ impl CommandHandler for RemoveProject {
             .runners()
             .filter(|runner| runner.project == *project)
             .map(|runner| RowKey::Runner(runner.id));
+        // With a project, `holder` names the project as the owner of the secrets, and ignores the actor.
         let secrets = state.secrets_of(holder(tx.actor, Some(project)));
+        // A budget's scope says whose spending it counts. The second is for the limit `max_tokens_per_day` in the project's file.
         let scopes = [format!("project:{project}"), crate::quota::file_scope(project.as_str())];
         let budgets = scopes.iter().flat_map(|scope| crate::spending::budgets(state, Some(scope)));
         let rows: Vec<_> = runners
@@ -53,17 +54,21 @@ impl CommandHandler for RemoveProject {
             .chain(budgets.map(|budget| RowKey::Spending(budget.key())))
             .collect();
         rows.into_iter().for_each(|row| tx.remove(row));
+        // This removes the project's questions, and the policies that answer them.
         crate::inbox::forget_project(tx, project);
         tx.remove(RowKey::Project(project.clone()));
         tx.project_event(EventKind::ProjectRemoved, project, "");
+        // This removes the roles that users and tokens have in the project.
         super::set_roles::forget_project(tx, project)?;
         Ok(Success::done(Reply::Done))
     }
 }
 
+/// Refuses a project that has a schedule, a session, or a runner that may still run. An ended runner is `settled` once it is proven that
+/// none of its processes is left.
 fn check_unused(state: &State, project: &ProjectName) -> Result<(), Rejected> {
-    // After a restore, a host that has not reported its runners yet may still run a killed one. The runner's row is needed to tell that
-    // host to stop it (rule P30 in docs/protocol.md).
+    // After a restore, a host that has not reported its runners yet may still run one that was killed since (`killed_in`). The
+    // runner's row is needed to tell that host to stop it (rule P30 in docs/protocol.md).
     let awaits_hosts = state.unlisted_hosts().len() > 0;
     let mut runners = state.runners().filter(|runner| runner.project == *project);
     if let Some(runner) = runners.find(|runner| {

@@ -9,10 +9,12 @@ use crate::api::error::ApiError;
 use crate::link::certificate::IssueError;
 
 impl Api {
-    /// Issues a new certificate for the key with which the user is connected. `connection_key` is the hash of that key.
+    /// Issues a new certificate for the key with which the user is connected. `connection_key` is the hash of that key, and
+    /// `csr_der` is the user's certificate signing request.
     ///
     /// # Errors
-    /// Fails if the request is for another key, the caller is not a user, or this node's state is not up to date.
+    /// Fails if the request is for another key, the caller is not a user, or this node's state is not up to date. It also fails on a
+    /// quarantined node, which is one whose state differs from the majority's.
     pub(super) async fn renew_user(
         &self,
         actor: &Actor,

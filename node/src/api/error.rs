@@ -1,5 +1,5 @@
-//! The errors of API calls, and their conversion to a [`Refusal`], the form that a caller receives: a kind, a stable reason for programs,
-//! a message, and a suggested next step for people.
+//! The errors of API calls, and their conversion to a [`Refusal`]. That is the form that a caller receives. It has a kind and a stable
+//! reason for programs, and a message and a suggested next step for people.
 
 use std::borrow::Cow;
 
@@ -9,16 +9,20 @@ use stratavore_raft::{EventError, ProposeError, ReadError, TransferError};
 /// An error of an API call.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ApiError {
+    /// The request is invalid, or the state does not allow it.
     #[error(transparent)]
     Rejected(#[from] Rejected),
+    /// A change could not be committed through Raft, or its outcome is unknown.
     #[error(transparent)]
     Propose(#[from] ProposeError),
     #[error(transparent)]
     Read(#[from] ReadError),
     #[error(transparent)]
     Events(#[from] EventError),
+    /// The leadership could not be transferred to another node.
     #[error(transparent)]
     Transfer(#[from] TransferError),
+    /// An error of the storage for sessions.
     #[error(transparent)]
     Store(#[from] stratavore_store::Error),
     /// A backup could not be written.
@@ -39,13 +43,13 @@ pub(crate) enum ApiError {
     /// The host's agent did not answer in time or its connection broke.
     #[error("{message}")]
     HostUnavailable { message: String },
-    /// The history's Postgres or RabbitMQ server is unreachable or has returned an error.
+    /// The Postgres or RabbitMQ server that receives the event history is unreachable or has returned an error. `next` is the advice.
     #[error("{message}")]
     HistoryUnavailable { message: String, next: String },
     /// The call has reached its time limit.
     #[error("{0}")]
     Deadline(String),
-    /// The error of another node to which the call was forwarded.
+    /// The call was forwarded to another node, which returned this error.
     #[error("{}", .0.message)]
     Relayed(Box<Refusal>),
     /// A bug: the details are in the log.
@@ -75,11 +79,12 @@ pub(crate) enum Kind {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Refusal {
     pub(crate) kind: Kind,
+    /// A stable code for programs, such as `not_leader`.
     pub(crate) reason: Cow<'static, str>,
     pub(crate) message: String,
     /// What the user can do about it.
     pub(crate) next: String,
-    /// The request field that is wrong, if any.
+    /// The request field that is wrong; empty if there is none.
     pub(crate) field: String,
     /// The cluster's time, if the request was refused because the caller's clock differs from it.
     pub(crate) cluster_time: Option<Millis>,

@@ -11,7 +11,7 @@ use crate::api::caller::{Authorized, Operate};
 use crate::api::error::ApiError;
 use crate::convert::{command, explain};
 
-/// The most launches in one request, which is also the limit for a file of tasks.
+/// The most launches in one request. The file of tasks for `stratavore launch -f` has the same limit.
 const LAUNCHES_MAX: usize = 1000;
 
 /// The most runners in one request, so that the response stays below the size limit of a message.
@@ -21,6 +21,7 @@ const RUNNERS_MAX: u64 = 10_000;
 static PREVIEW_PERMITS: Semaphore = Semaphore::const_new(1);
 
 impl Api {
+    /// Previews `launches` in order, as if the projects in `creates` had been created before them.
     pub(crate) async fn preview_launch(
         &self,
         who: Authorized<Operate>,
@@ -39,25 +40,28 @@ impl Api {
             commands.push(command::launch(launch)?);
         }
         let permit = PREVIEW_PERMITS.acquire().await;
+        // Wait until this node's state includes everything that is committed.
         self.confirm_read().await?;
         let (raft, person, now) = (self.raft.clone(), who.actor().clone(), self.clock.now());
         let previewed = tokio::task::spawn_blocking(move || {
             let _permit = permit;
             // The simulated entries need Raft indexes above all real ones. The state may be slightly ahead of `applied()`, so leave a
             // wide margin.
-            let index = *raft.applied().borrow() + (1 << 32);
-            preview(Preview::new(raft.read(State::clone), index, now), &person, commands, now)
+            let base_index = *raft.applied().borrow() + (1 << 32);
+            simulate(Preview::new(raft.read(State::clone), base_index, now), &person, commands, now)
         });
         Ok(previewed.await.map_err(|error| ApiError::Internal(error.to_string()))??)
     }
 }
 
-fn preview(
+/// Applies `commands` to the copy of the state in `preview`, places the new runners, and describes each of them.
+fn simulate(
     mut preview: Preview,
     person: &Actor,
     commands: Vec<Command>,
     now: Millis,
 ) -> Result<PreviewLaunchResponse, Rejected> {
+    // For each command, the ids of the runners that it created.
     let launches: Vec<_> =
         commands.into_iter().map(|command| preview.apply_as(person, command)).collect::<Result<_, _>>()?;
     preview.place_runners(&launches.concat());
@@ -72,9 +76,11 @@ fn preview(
                 host: host.map(|host| host.name.to_string()).unwrap_or_default(),
                 ..PreviewedRunner::default()
             };
+            // Of each launch, only the first runner that would wait gets an explanation.
             if host.is_none() && !std::mem::replace(&mut is_explained, true) {
                 let why = explain::to_proto(runner, state, now);
                 (previewed_runner.summary, previewed_runner.advice) = (why.summary, why.advice);
+                // The verdict on each host is sent only once in the whole response.
                 if answer.hosts.is_empty() {
                     answer.hosts = why.hosts;
                 }

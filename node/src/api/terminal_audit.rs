@@ -1,5 +1,5 @@
-//! Records in the audit log who has sent input to a runner, or has become the driver of its terminal: the one attached client that may
-//! type.
+//! Records in the audit log who has sent input to a runner, or has become the driver of its terminal. The *driver* is the one
+//! attached client that may type.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -15,12 +15,14 @@ use crate::server::tasks::{TaskKind, Tasks};
 
 /// Records one person's use of one runner's terminal.
 pub(super) struct TerminalAudit {
+    /// Used here only to propose the audit entries to Raft.
     placer: SpeculativePlacer,
     tasks: Tasks,
     actor: Actor,
     /// `None` if nothing is to be recorded. That includes a cluster whose upgrade from the first release is not finalized, since older
     /// nodes cannot read the command (rule P22 in docs/protocol.md).
     runner: Option<RunnerId>,
+    /// Whether the client was the driver in the latest message that said who drives.
     is_driver: AtomicBool,
 }
 
@@ -36,8 +38,8 @@ impl TerminalAudit {
         }
     }
 
-    /// Records the action `how` in a separate task, so that it is recorded even if the caller disconnects, and typing does not wait for a
-    /// quorum.
+    /// Records one use of the terminal. `how` is the kind of access, such as `send`, `attach` or `steal`. A separate task does the
+    /// work, so that the use is recorded even if the caller disconnects, and typing does not wait for a quorum.
     pub(super) fn record(&self, how: &str) {
         let how = how.to_owned();
         let Some(runner) = self.runner else { return };
@@ -51,7 +53,7 @@ impl TerminalAudit {
         let (placer, actor, stop) = (self.placer.clone(), self.actor.clone(), self.tasks.token().clone());
         self.tasks.spawn_infallible(TaskKind::Relay, async move {
             let proposed = stop.run_until_cancelled(Box::pin(placer.propose(entry, MUTATION_TIMEOUT))).await;
-            if !matches!(proposed, Some(Ok(done)) if done.reply.rejected().is_none()) {
+            if !matches!(proposed, Some(Ok(outcome)) if outcome.reply.rejected().is_none()) {
                 tracing::warn!(%actor, %runner, how, "this use of a terminal may be missing from the audit log");
             }
         });
@@ -64,7 +66,8 @@ impl TerminalAudit {
             Some(Message::Driver(change)) => change.driver,
             _ => return,
         };
-        if !self.is_driver.swap(is_driver, Ordering::Relaxed) && is_driver {
+        let was_driver = self.is_driver.swap(is_driver, Ordering::Relaxed);
+        if !was_driver && is_driver {
             self.record(how);
         }
     }

@@ -1,4 +1,6 @@
 //! `UserService`: lists and removes users, and sets their roles.
+//!
+//! `Authorized<P>` is a caller that has the permission `P`. `Own` is the permission to assign roles in a project.
 
 use stratavore_model::command::{RemoveUser, SetRoles};
 use stratavore_model::{Command, State, UserName};
@@ -18,6 +20,7 @@ impl Api {
         who: Authorized<AnyUser>,
         _: ListUsersRequest,
     ) -> Result<ListUsersResponse, ApiError> {
+        // Without read options, this waits until a quorum confirms that this node's state is current.
         self.prepare_read(None).await?;
         let users = self.raft.read(|state| {
             let present = state.users().filter(|record| record.is_present(state));
@@ -42,7 +45,7 @@ impl Api {
                 .collect::<Result<_, _>>()?,
             keeps_others: request.keeps_others,
         });
-        let respond = |state: &State, _: &_| {
+        let respond = |state: &State, _reply: &_| {
             Some(SetRolesResponse { user: Some(user::to_proto(state.user(&name)?, who.roles(state))) })
         };
         self.mutate(&who, &request.request_id, Ok(command), respond).await

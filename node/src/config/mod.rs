@@ -50,9 +50,10 @@ pub struct Config {
     pub web: Web,
 }
 
-/// A key with an invalid value.
+/// A configuration key with an invalid value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
+    /// The key with its section, such as `log.level`.
     pub key: &'static str,
     pub message: String,
 }
@@ -97,7 +98,7 @@ impl Config {
     }
 }
 
-/// Checks the agent's sections, which a node skips. Returns their warnings.
+/// Checks the sections that configure the agent, which a node skips when it loads its own configuration. Returns their warnings.
 ///
 /// # Errors
 /// As [`Config::load`].

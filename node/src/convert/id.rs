@@ -8,11 +8,11 @@ use stratavore_model::{Epoch, EventId, IdError, Millis, Rejected};
 use stratavore_proto::v1;
 use uuid::Uuid;
 
-/// Returns the wall-clock time, which goes into proposed entries. It may jump back; the state machine keeps the cluster's time monotonic
-/// (rule P4 in docs/protocol.md).
+/// Returns the wall-clock time, which goes into the entries that are proposed to Raft. It may jump back; the state machine keeps the
+/// cluster's time monotonic (rule P4 in docs/protocol.md).
 pub(crate) fn now() -> Millis {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Millis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+    let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    Millis(u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX))
 }
 
 /// The operating system gave no random bytes.
@@ -33,7 +33,7 @@ pub(crate) fn random<const N: usize>() -> Result<[u8; N], NoRandomness> {
 /// Parses a request field that holds a name or an id.
 ///
 /// # Errors
-/// Returns `bad_name`, with the name of the field.
+/// Returns the rejection `bad_name`, with the name of the field.
 pub(crate) fn parse<T: FromStr<Err = IdError>>(field: &str, text: &str) -> Result<T, Rejected> {
     text.parse().map_err(|error| Rejected::bad_name(field, &error))
 }
@@ -54,13 +54,13 @@ pub(crate) fn parse_optional<T: FromStr<Err = IdError>>(
 /// # Errors
 /// Returns `bad_argument` if it is missing or not a UUID.
 pub(crate) fn request_id(text: &str) -> Result<Uuid, Rejected> {
-    let next = "send a fresh uuid v7 per request, and the same one again when you retry it";
+    let advice = "send a fresh uuid v7 per request, and the same one again when you retry it";
     if text.is_empty() {
-        return Err(Rejected::bad_argument("request_id", "request_id is missing", next));
+        return Err(Rejected::bad_argument("request_id", "request_id is missing", advice));
     }
     Uuid::parse_str(text).map_err(|_| {
         let excerpt: String = text.chars().take(64).collect();
-        Rejected::bad_argument("request_id", format!("request_id {excerpt:?} is not a uuid"), next)
+        Rejected::bad_argument("request_id", format!("request_id {excerpt:?} is not a uuid"), advice)
     })
 }
 
@@ -74,18 +74,22 @@ pub(crate) fn digest(field: &str, bytes: &[u8]) -> Result<[u8; 32], Rejected> {
     })
 }
 
+/// Converts an epoch to its API message. An epoch is a position in the Raft log, and identifies one start of a runner.
 pub(crate) fn epoch(epoch: Epoch) -> v1::Epoch {
     v1::Epoch { incarnation: epoch.incarnation, index: epoch.index }
 }
 
+/// The reverse of [`epoch`].
 pub(crate) fn epoch_of(message: v1::Epoch) -> Epoch {
     Epoch { incarnation: message.incarnation, index: message.index }
 }
 
+/// Converts an event's id to its API message.
 pub(crate) fn event_id(id: EventId) -> v1::EventId {
     v1::EventId { incarnation: id.incarnation, index: id.index, ordinal: id.ordinal }
 }
 
+/// The reverse of [`event_id`].
 pub(crate) fn event_id_of(message: v1::EventId) -> EventId {
     EventId { incarnation: message.incarnation, index: message.index, ordinal: message.ordinal }
 }

@@ -34,12 +34,13 @@ pub(crate) const STREAMS_MAX: u32 = 256;
 const JOIN_STREAMS_MAX: u32 = 2;
 /// The size limit for the headers of one call. Normal headers take less than 1 KiB, and the details of an error less than 12 KiB.
 pub(crate) const HEADERS_BYTES_MAX: u32 = 16 * 1024;
-/// With [`KEEPALIVE_TIMEOUT`], this detects a dead client within half a minute.
+/// The time between HTTP/2 pings. With [`KEEPALIVE_TIMEOUT`], this detects a dead client within half a minute.
 pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many streams a client may open and reset at once before its connection is closed. This limits the "rapid reset" attack on HTTP/2.
 pub(crate) const RESETS_PENDING_MAX: usize = 64;
 
+/// A server with the HTTP/2 limits that all three ports share. `streams_max` limits the concurrent calls on one connection.
 fn builder(streams_max: u32) -> Server {
     Server::builder()
         .max_concurrent_streams(streams_max)
@@ -51,7 +52,7 @@ fn builder(streams_max: u32) -> Server {
         .initial_connection_window_size(window::of_connection(streams_max))
 }
 
-/// Serves the API port for clients with a certificate. Requests that are not gRPC go to `web`.
+/// Serves the API port for clients with a certificate. The layer [`NotGrpc`] passes requests that are not gRPC to `web`.
 pub(crate) async fn api(
     routes: Routes,
     web: Web,

@@ -1,4 +1,4 @@
-//! Helpers that build Prometheus metric families from plain values.
+//! Helpers that build Prometheus metric families from plain values. A family is all samples of one metric name.
 
 use std::time::Duration;
 
@@ -11,10 +11,12 @@ pub(crate) fn float(value: u64) -> f64 {
     value as f64
 }
 
+/// Converts a flag to the sample value 0 or 1.
 pub(super) fn flag(value: bool) -> f64 {
     f64::from(u8::from(value))
 }
 
+/// Converts a number of items to a sample value.
 pub(super) fn count(value: usize) -> f64 {
     float(u64::try_from(value).unwrap_or(u64::MAX))
 }
@@ -38,6 +40,7 @@ pub(super) fn family(name: &str, help: &str, kind: MetricType, metrics: Vec<Metr
     family
 }
 
+/// A gauge with one sample and no labels.
 pub(crate) fn single_gauge(name: &str, help: &str, value: f64) -> MetricFamily {
     gauge(name, help, [(Vec::new(), value)])
 }
@@ -72,11 +75,12 @@ pub(crate) fn counter(
     family(name, help, MetricType::COUNTER, samples.into_iter().map(metric).collect())
 }
 
+/// A histogram of latencies, in seconds.
 pub(super) fn latency(name: &str, help: &str, snapshot: &LatencySnapshot) -> MetricFamily {
-    let bucket = |(bound, below): (&u64, &u64)| {
+    let bucket = |(bound_us, cumulative_count): (&u64, &u64)| {
         let mut bucket = Bucket::default();
-        bucket.set_upper_bound(Duration::from_micros(*bound).as_secs_f64());
-        bucket.set_cumulative_count(*below);
+        bucket.set_upper_bound(Duration::from_micros(*bound_us).as_secs_f64());
+        bucket.set_cumulative_count(*cumulative_count);
         bucket
     };
     let mut histogram = prometheus::proto::Histogram::default();

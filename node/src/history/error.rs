@@ -1,11 +1,14 @@
-//! Errors in talking to Postgres or RabbitMQ, worded so that an operator can act on them. They never contain a password.
+//! Errors in talking to Postgres or RabbitMQ, which receive the cluster's event history. They are worded so that an operator can act on
+//! them, and never contain a password.
 
 use std::fmt;
 
-/// A problem with Postgres or RabbitMQ, and what to do about it. The cluster runs on either way.
+/// A problem with Postgres or RabbitMQ, and what to do about it. The cluster keeps running despite it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct HistoryError {
+    /// What went wrong.
     pub(crate) what: String,
+    /// What the operator should do next.
     pub(crate) next: String,
     /// Whether retrying cannot help, so that an operator must act.
     pub(crate) stalled: bool,

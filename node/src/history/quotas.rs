@@ -1,6 +1,6 @@
 //! Copies budgets and quotas to the Postgres tables `token_budgets` and `resource_quotas`. Spending changes
-//! without an event, so the caller compares these rows with the state every few seconds. The projects' runner
-//! limits are written elsewhere, together with the projects.
+//! without an event, so the caller compares these rows with the replicated state every few seconds. The limit on
+//! a project's number of runners is written elsewhere, together with the project.
 
 use stratavore_model::State;
 use stratavore_model::quota::{self, Resource};
@@ -22,10 +22,15 @@ pub(crate) struct QuotaRows {
 
 #[derive(Debug, PartialEq, Eq)]
 struct BudgetRow {
+    /// Whose spending the budget counts, such as `project:NAME`.
     scope: String,
+    /// How often the count starts again.
     period: &'static str,
+    /// The limit, in tokens of model text.
     amount: i64,
+    /// The tokens spent in the current period.
     used: i64,
+    /// When the current period began.
     started_at_ms: i64,
 }
 
@@ -33,20 +38,22 @@ struct BudgetRow {
 struct QuotaRow {
     project: String,
     resource: &'static str,
+    /// The limit for that resource.
     amount: i64,
 }
 
 impl QuotaRows {
     pub(crate) fn of(state: &State) -> Self {
-        let budgets =
-            spending::budgets(state, None).filter(|it| it.unit == Unit::Tokens).map(|it| BudgetRow {
-                scope: it.scope.clone(),
-                period: it.period.as_str(),
-                amount: to_bigint(it.amount),
-                used: to_bigint(it.spent),
-                started_at_ms: to_millis(it.window.since.0),
-            });
+        let all_budgets = spending::budgets(state, None);
+        let budgets = all_budgets.filter(|budget| budget.unit == Unit::Tokens).map(|budget| BudgetRow {
+            scope: budget.scope.clone(),
+            period: budget.period.as_str(),
+            amount: to_bigint(budget.amount),
+            used: to_bigint(budget.spent),
+            started_at_ms: to_millis(budget.window.since.0),
+        });
         let projects = state.projects().map(|project| {
+            // A limit of 0 gets no row below, so this leaves out the limit on runners.
             let quotas = quota::Quotas { runners: 0, ..project.quotas() };
             (project.name.as_str(), quotas, format!("project:{}", project.name))
         });
@@ -54,7 +61,7 @@ impl QuotaRows {
         for (project, quotas, scope) in projects.chain([(ALL_PROJECTS, state.global_quotas(), GLOBAL.into())])
         {
             let limits = Resource::ALL
-                .map(|it| (it.name(), quotas.of(it)))
+                .map(|resource| (resource.name(), quotas.of(resource)))
                 .into_iter()
                 .filter(|(_, amount)| *amount > 0);
             let tokens =
@@ -69,11 +76,12 @@ impl QuotaRows {
         Self { budgets: budgets.collect(), quotas: rows }
     }
 
-    /// Replaces the rows. `seen` is the version of the state that they come from: the cluster's incarnation,
-    /// which each restore raises, and the Raft index.
+    /// Replaces the rows. `seen` is the version of the state that they come from, as (incarnation, Raft index).
+    /// The cluster's incarnation is a counter that each restore raises.
     pub(crate) async fn write(&self, database: &mut Database, seen: (u64, u64)) -> Result<(), sqlx::Error> {
         let (budgets, quotas) = (|| self.budgets.iter(), || self.quotas.iter());
-        let mut tx = database.begin("").await?;
+        let extra_settings = "";
+        let mut tx = database.begin(extra_settings).await?;
         statement(sql::REPLACE_BUDGETS)
             .bind(budgets().map(|row| row.scope.clone()).collect::<Vec<_>>())
             .bind(budgets().map(|row| row.period.to_owned()).collect::<Vec<_>>())

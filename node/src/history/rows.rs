@@ -16,41 +16,46 @@ use crate::history::sessions::SessionRows;
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     pub(crate) events: Vec<RecordedEvent>,
-    /// The HMAC of each event, in the same order.
+    /// The HMAC of each event, in the same order. `None` for an event that has no hash in the audit chain.
     pub(crate) hmacs: Vec<Option<Vec<u8>>>,
     pub(crate) projects: Vec<ProjectRow>,
     pub(crate) runners: Vec<RunnerRow>,
     pub(crate) sessions: SessionRows,
     /// The events' messages for RabbitMQ. Empty if no broker is configured.
     pub(crate) messages: Vec<Message>,
-    /// With `seen_index`, the version of the state that the rows come from. The incarnation is a counter that
-    /// each restore raises.
+    /// The incarnation of the state that the rows come from. That is a counter that each restore raises.
     pub(crate) seen_incarnation: u64,
+    /// The Raft index of that state.
     pub(crate) seen_index: u64,
 }
 
-/// A row of `projects`, and of `resource_quotas`.
+/// A row of the table `projects`. Its `max_runners` goes into the table `resource_quotas`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ProjectRow {
     pub(crate) name: String,
     pub(crate) path: String,
+    /// The project's default command, as a JSON list of words.
     pub(crate) command: String,
     pub(crate) max_runners: u32,
     pub(crate) created_at_ms: u64,
 }
 
-/// A row of `runners`. A field is none if it is no longer known, or not yet.
+/// A row of the table `runners`. A field is `None` if its value is not known yet, or no longer known.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct RunnerRow {
     pub(crate) id: String,
     pub(crate) project: String,
     pub(crate) name: Option<String>,
     pub(crate) state: String,
+    /// Identifies the runner's latest start.
     pub(crate) epoch: Option<String>,
     pub(crate) host_id: Option<String>,
+    /// The host's name.
     pub(crate) host: Option<String>,
     pub(crate) command: Option<String>,
+    /// What the runner does when its host loses contact with the cluster.
     pub(crate) on_disconnect: Option<String>,
+    /// The restart policy.
     pub(crate) restart: Option<String>,
     pub(crate) reason: String,
     pub(crate) exit_code: Option<i32>,
@@ -64,7 +69,8 @@ pub(crate) struct RunnerRow {
 }
 
 impl Batch {
-    /// The rows that `events` touched, as `state` has them at `seen_index`, which is not before the last event.
+    /// The rows that `events` touched, with their values in `state`. `seen_index` is the Raft index of `state`, which must include all
+    /// the events.
     pub(crate) fn of(state: &State, seen_index: u64, events: &[RecordedEvent]) -> Self {
         let mut projects: BTreeMap<ProjectName, ProjectRow> = BTreeMap::new();
         let mut runners: BTreeMap<RunnerId, RunnerRow> = BTreeMap::new();
@@ -91,8 +97,8 @@ impl Batch {
         }
     }
 
-    /// Adds the events, their HMACs, and the messages of those after `messages_after`. This is separate from
-    /// [`Self::of`] so that it can run without the state's lock.
+    /// Adds the events, their HMACs, and a message for each event after `messages_after`. With `None` there are no messages.
+    /// This is separate from [`Self::of`] so that it can run without the state's lock.
     pub(crate) fn with_events(
         self,
         events: Vec<RecordedEvent>,
@@ -168,7 +174,7 @@ fn update_from_event(row: &mut RunnerRow, id: RunnerId, event: &RecordedEvent) {
 }
 
 fn json(words: &[String]) -> String {
-    // A list of strings always has a JSON form. Postgres' jsonb refuses the character 0, which argv cannot hold.
+    // A list of strings always has a JSON form. Postgres' jsonb refuses the NUL character, but a command cannot contain one.
     serde_json::to_string(words).unwrap_or_default()
 }
 
@@ -221,11 +227,11 @@ mod tests {
     fn the_row_of_a_deleted_runner_comes_from_its_events() {
         let state = State::new();
         let id: RunnerId = "0000000000".parse().unwrap();
-        let of = |index, kind| {
+        let event_at = |index, kind| {
             let project = Some("web".parse().unwrap());
             RecordedEvent { runner: Some(id), project, ..event(index, kind) }
         };
-        let events = vec![of(1, EventKind::RunnerStarted), of(2, EventKind::RunnerFailed)];
+        let events = vec![event_at(1, EventKind::RunnerStarted), event_at(2, EventKind::RunnerFailed)];
         let batch = Batch::of(&state, 9, &events).with_events(events, &RowHmac::of(&state), None);
         assert_eq!(batch.runners.len(), 1);
         let row = &batch.runners[0];

@@ -12,7 +12,7 @@ use crate::history::database::{self, Database, Fault, statement, with_timeout};
 use crate::history::error::HistoryError;
 use crate::history::sql;
 
-/// The schema, in order. Append-only: a released file never changes.
+/// The migrations in order, each as schema version, name and SQL text. Append-only: a released file never changes.
 const MIGRATIONS: [(i64, &str, &str); 4] = [
     (1, "history", include_str!("../../../migrations/0001_history.sql")),
     (2, "audit", include_str!("../../../migrations/0002_audit.sql")),
@@ -23,19 +23,19 @@ const MIGRATIONS: [(i64, &str, &str); 4] = [
 /// The newest schema version that this program knows.
 pub(crate) const NEWEST: i64 = MIGRATIONS[MIGRATIONS.len() - 1].0;
 
-/// The schema version of the first release, which refuses any newer one. The schema stays at this version
-/// until an operator finalizes the upgrade, because an old node may lead again until then.
+/// The schema version of this program's first release, which refuses any newer schema. The schema stays at this version until an
+/// operator finalizes the upgrade from that release, because until then a node that still runs it may become the leader again.
 pub(crate) const OF_FIRST_RELEASE: i64 = 3;
 
-/// The table in which sqlx's migrator, used by the first release, records migrations. This module maintains
-/// it by hand, because that migrator needs its own session and so fails behind a connection pooler.
+/// Creates the table in which sqlx's migrator records migrations. The first release used that migrator. This module maintains the
+/// table by hand, because the migrator needs its own session and so fails behind a connection pooler.
 const CREATE_MIGRATIONS_TABLE: &str = "CREATE TABLE IF NOT EXISTS _sqlx_migrations (version bigint PRIMARY KEY, \
     description text NOT NULL, installed_on timestamptz NOT NULL DEFAULT now(), success boolean NOT NULL, \
     checksum bytea NOT NULL, execution_time bigint NOT NULL)";
 
 /// A migration has no time limit, since indexing a large table takes long. Its wait for a lock is limited,
-/// because every reader queues behind it.
-const LIMITS: &str = "SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = '2s'";
+/// because every reader queues behind a waiting migration.
+const MIGRATION_TIMEOUTS: &str = "SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = '2s'";
 
 /// How often to check that the server is still running a migration.
 const PROBE_EVERY: Duration = Duration::from_secs(10);
@@ -51,7 +51,7 @@ pub(crate) async fn has_table(database: &mut Database, name: &str) -> Result<boo
 /// The schema version; 0 before the first migration.
 ///
 /// # Errors
-/// A newer or altered schema, or an encoding that cannot hold every text.
+/// A newer or altered schema, or an encoding that cannot hold every text. These errors are `stalled`: only an operator can fix them.
 pub(crate) async fn version(database: &mut Database, settings: &Postgresql) -> Result<i64, Fault> {
     let encoding: String = database.row(statement(sql::ENCODING)).await?.try_get(0)?;
     // SQL_ASCII stores bytes as they come.
@@ -68,10 +68,11 @@ pub(crate) async fn version(database: &mut Database, settings: &Postgresql) -> R
     if !has_table(database, "_sqlx_migrations").await? {
         return Ok(0);
     }
-    applied(&database.rows(statement(sql::MIGRATIONS)).await?)
+    applied_version(&database.rows(statement(sql::MIGRATIONS)).await?)
 }
 
-fn applied(rows: &[PgRow]) -> Result<i64, Fault> {
+/// Checks the recorded migrations against [`MIGRATIONS`], and returns the newest version. Each row has a version and a checksum.
+fn applied_version(rows: &[PgRow]) -> Result<i64, Fault> {
     let mut version = 0;
     for row in rows {
         version = row.try_get(0)?;
@@ -96,6 +97,7 @@ fn applied(rows: &[PgRow]) -> Result<i64, Fault> {
 /// Checks that the user may create tables and owns `events`. Migrations and each new monthly partition need
 /// that.
 pub(crate) async fn check_ddl_rights(database: &mut Database, settings: &Postgresql) -> Result<(), Fault> {
+    // Column 0 says whether the user may create tables. Column 1 names the owner of `events` if that is somebody else.
     let rights = database.row(statement(sql::RIGHTS)).await?;
     if let Some(owner) = rights.try_get::<Option<String>, _>(1)? {
         let user = &settings.user;
@@ -111,7 +113,7 @@ pub(crate) async fn check_ddl_rights(database: &mut Database, settings: &Postgre
     }
 }
 
-/// Brings the schema to version `wanted` at least, in one transaction. A current schema is not locked.
+/// Brings the schema to version `wanted` at least, in one transaction. If it is that new already, no lock is taken.
 pub(crate) async fn migrate(
     database: &mut Database,
     settings: &Postgresql,
@@ -121,32 +123,34 @@ pub(crate) async fn migrate(
         return Ok(());
     }
     check_ddl_rights(database, settings).await?;
-    let mut tx = with_timeout(database.begin(LIMITS)).await?;
+    let mut tx = with_timeout(database.begin(MIGRATION_TIMEOUTS)).await?;
+    // The statement takes the migration lock, and returns the pid of the server process that now holds it.
     let backend = with_timeout(statement(sql::LOCK_SCHEMA).fetch_one(&mut *tx)).await?.try_get(0)?;
     tokio::select! {
-        done = apply(&mut tx, wanted) => done?,
+        result = apply(&mut tx, wanted) => result?,
         () = until_gone(settings, backend) => return Err(database::timeout_error(settings).into()),
     }
     Ok(with_timeout(tx.commit()).await?)
 }
 
+/// Runs and records the missing migrations up to version `wanted`. The caller holds the migration lock.
 async fn apply(tx: &mut PgConnection, wanted: i64) -> Result<(), Fault> {
     tx.execute(CREATE_MIGRATIONS_TABLE).await?;
     // Another node may have had the lock first.
-    let present = applied(&statement(sql::MIGRATIONS).fetch_all(&mut *tx).await?)?;
+    let current = applied_version(&statement(sql::MIGRATIONS).fetch_all(&mut *tx).await?)?;
     for (version, name, text) in MIGRATIONS {
-        if version <= present || version > wanted {
+        if version <= current || version > wanted {
             continue;
         }
         tracing::info!(version, "migrating the tables in Postgres");
         let began = Instant::now();
         tx.execute(text).await?;
-        let took = i64::try_from(began.elapsed().as_nanos()).unwrap_or(i64::MAX);
+        let took_ns = i64::try_from(began.elapsed().as_nanos()).unwrap_or(i64::MAX);
         statement(sql::NOTE_MIGRATION)
             .bind(version)
             .bind(name)
             .bind(Sha384::digest(text).to_vec())
-            .bind(took)
+            .bind(took_ns)
             .execute(&mut *tx)
             .await?;
     }

@@ -1,8 +1,8 @@
 //! Detects that this node was removed from its cluster, either from its own Raft membership or because other
 //! nodes refuse its key as revoked.
 //!
-//! Such a refusal can be wrong. A node that was cut off and then forced to continue alone (`recover
-//! --lost-quorum`) has removed all the others in its own copy of the state (rule P1 in docs/protocol.md). So
+//! Such a refusal is called a *report* here, and it can be wrong. A node that was cut off and then forced to continue alone
+//! (`recover --lost-quorum`) has removed all the others in its own copy of the state (rule P1 in docs/protocol.md). So
 //! this node keeps running for as long as it is part of a quorum.
 
 use std::collections::BTreeSet;
@@ -12,8 +12,8 @@ use stratavore_model::NodeId;
 use stratavore_raft::Handle;
 use tokio::sync::watch;
 
-/// How long a node without a quorum waits for one after being told that it was removed: longer than the other members need to restart,
-/// all at once.
+/// How long a node without a quorum waits for one after being told that it was removed. That is longer than the other members
+/// need to restart all at once. A quorum must also last this long before the reports are dismissed as false.
 const QUORUM_WAIT: Duration = Duration::from_secs(15);
 
 /// The interval between checks while some node reports the removal.
@@ -53,22 +53,23 @@ impl Removal {
 
     /// Waits until this node must stop because it was removed.
     pub(crate) async fn wait_until_removed(&self, raft: Handle) -> RemovalSource {
-        let mut left = raft.removed();
-        let left = async {
+        let mut is_removed = raft.removed();
+        let left_raft = async {
             // An error means that raft has ended, which is reported elsewhere.
-            if left.wait_for(|left| *left).await.is_err() {
+            if is_removed.wait_for(|removed| *removed).await.is_err() {
                 std::future::pending::<()>().await;
             }
         };
         tokio::select! {
-            out = self.confirmed_by_peers(&raft) => out,
-            () = left => RemovalSource::Removed("it is no longer in the raft membership".to_owned()),
+            source = self.confirmed_by_peers(&raft) => source,
+            () = left_raft => RemovalSource::Removed("it is no longer in the raft membership".to_owned()),
         }
     }
 
+    /// Waits until other nodes report the removal and this node has no quorum that would contradict them.
     async fn confirmed_by_peers(&self, raft: &Handle) -> RemovalSource {
         let mut reporters = self.reporters.subscribe();
-        let mut ignored = BTreeSet::new();
+        let mut warned_about = BTreeSet::new();
         let (mut with_quorum_since, mut alone_since) = (None, None);
         loop {
             // This cannot fail, because `self` owns the sender.
@@ -77,6 +78,7 @@ impl Removal {
                 .await
                 .map(|reporters| reporters.clone())
                 .unwrap_or_default();
+            // Fresh means that this node's state was confirmed recently, which takes a quorum.
             if raft.is_fresh() {
                 alone_since = None;
                 // A node that is really being removed still hears from the leader for a moment, so dismiss
@@ -86,7 +88,7 @@ impl Removal {
                     self.reporters.send_replace(BTreeSet::new());
                     reported_by
                         .into_iter()
-                        .filter(|node| ignored.insert(*node))
+                        .filter(|node| warned_about.insert(*node))
                         .for_each(warn_of_false_report);
                 }
             } else {
@@ -112,7 +114,7 @@ fn warn_of_false_report(node: NodeId) {
     );
 }
 
-/// Whether the members that do not report the removal, including this node, are too few for a quorum.
+/// Whether the voters that do not report the removal are too few for a quorum. This node counts as one of them, if it is a voter.
 pub(crate) fn no_quorum_is_left(voters: &BTreeSet<NodeId>, reporters: &BTreeSet<NodeId>) -> bool {
     voters.difference(reporters).count() <= voters.len() / 2
 }

@@ -1,6 +1,6 @@
-//! Decides when the leader trims the replicated state, that is, deletes old events, ended runners and request
-//! ids (rule P26 in docs/protocol.md). There is no I/O and no clock here, so the simulation runs the same
-//! code.
+//! Decides when the leader trims the replicated state, that is, deletes old events, ended runners and the ids of old
+//! requests (rule P26 in docs/protocol.md). There is no I/O and no clock here, so the simulation tests run the same code. Time is passed
+//! in as a [`Moment`]: the duration since some fixed point.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ pub struct Trimming {
 }
 
 impl Trimming {
-    /// How often the limits are checked.
+    /// How often the leader calls [`Self::is_due`].
     pub const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
     /// Whether a trim is due, given `state` at the Raft index `applied`. One trim deletes a bounded number of
@@ -31,10 +31,10 @@ impl Trimming {
     /// false.
     #[must_use]
     pub fn is_due(&self, now: Moment, applied: u64, state: &State) -> bool {
-        let Some((when, at)) = self.last else { return true };
-        let new_entries = applied.saturating_sub(at);
-        let is_routine_due =
-            new_entries >= ENTRIES_PER_TRIM || (new_entries > 0 && now.saturating_sub(when) >= TRIM_INTERVAL);
+        let Some((last_time, last_index)) = self.last else { return true };
+        let new_entries = applied.saturating_sub(last_index);
+        let is_routine_due = new_entries >= ENTRIES_PER_TRIM
+            || (new_entries > 0 && now.saturating_sub(last_time) >= TRIM_INTERVAL);
         is_routine_due || Trim::is_due(state)
     }
 
@@ -42,7 +42,7 @@ impl Trimming {
     /// the wall clock cannot expire everything (rule P4).
     #[must_use]
     pub fn elapsed_ms(&self, now: Moment) -> u64 {
-        let elapsed = self.last.map_or(Duration::ZERO, |(when, _)| now.saturating_sub(when));
+        let elapsed = self.last.map_or(Duration::ZERO, |(last_time, _)| now.saturating_sub(last_time));
         u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
     }
 

@@ -1,7 +1,7 @@
-//! A quinn runtime that runs the endpoint's driver, the task that reads the UDP socket, on a dedicated
-//! thread.
+//! A runtime for quinn, the QUIC library, that runs an endpoint's *driver* on a dedicated thread. The driver is the task that reads the
+//! UDP socket to which the agents connect.
 //!
-//! On the shared runtime the driver would read for 50 microseconds at a time, and then wait behind every
+//! On the shared tokio runtime the driver would read for 50 microseconds at a time, and then wait behind every
 //! ready handshake, each of which takes several hundred microseconds. When thousands of agents reconnect at
 //! once, the socket's buffer would overflow, and each dropped datagram would cost an agent a timeout.
 
@@ -23,7 +23,7 @@ pub(super) struct DriverThreadRuntime {
     reactor: Handle,
     /// Passes the endpoint's driver to the thread. All later tasks, which serve connections, run on the
     /// caller's runtime.
-    driver: Mutex<Option<oneshot::Sender<Task>>>,
+    driver_sender: Mutex<Option<oneshot::Sender<Task>>>,
 }
 
 impl fmt::Debug for DriverThreadRuntime {
@@ -40,13 +40,13 @@ impl DriverThreadRuntime {
     pub(super) fn new() -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_io().build()?;
         let reactor = runtime.handle().clone();
-        let (sender, driver) = oneshot::channel::<Task>();
+        let (sender, receiver) = oneshot::channel::<Task>();
         std::thread::Builder::new().name("quic".to_owned()).spawn(move || {
-            if let Ok(driver) = driver.blocking_recv() {
+            if let Ok(driver) = receiver.blocking_recv() {
                 runtime.block_on(driver);
             }
         })?;
-        Ok(Self { reactor, driver: Mutex::new(Some(sender)) })
+        Ok(Self { reactor, driver_sender: Mutex::new(Some(sender)) })
     }
 }
 
@@ -57,9 +57,9 @@ impl Runtime for DriverThreadRuntime {
 
     /// quinn spawns the endpoint's driver first, so the first task goes to the dedicated thread.
     fn spawn(&self, task: Task) {
-        match self.driver.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        match self.driver_sender.lock().unwrap_or_else(PoisonError::into_inner).take() {
             // The send cannot fail, because the thread is blocked waiting for it.
-            Some(driver) => drop(driver.send(task)),
+            Some(sender) => drop(sender.send(task)),
             None => TokioRuntime.spawn(task),
         }
     }
@@ -86,14 +86,14 @@ mod tests {
     #[tokio::test]
     async fn the_socket_is_served_while_every_worker_is_busy() {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let at = socket.local_addr().unwrap();
+        let address = socket.local_addr().unwrap();
         let runtime = Arc::new(DriverThreadRuntime::new().unwrap());
         let endpoint = Endpoint::new(reset::endpoint_config(b"secret"), None, socket, runtime).unwrap();
-        // A packet of an unknown connection is answered with a reset. This runtime has one thread, which is blocked here until the
-        // answer has come.
+        // A packet of an unknown connection is answered with a reset. The test's tokio runtime has one thread, which is blocked here
+        // until the answer has come. So only the dedicated thread can answer.
         let client = UdpSocket::bind("127.0.0.1:0").unwrap();
         client.set_read_timeout(Some(TIMEOUT)).unwrap();
-        client.send_to(&[0x40; 100], at).unwrap();
+        client.send_to(&[0x40; 100], address).unwrap();
         assert!(client.recv(&mut [0; 100]).unwrap() < 100);
         drop(endpoint);
     }

@@ -1,7 +1,7 @@
-//! Relays a stream between a viewer, an API client that attaches to a runner or reads its logs or screen, and
-//! the agent on the runner's host. The node stores none of the data.
+//! Relays a stream between a viewer and the agent on a runner's host. A *viewer* is an API client that attaches to the runner, or
+//! reads its logs or screen. The node stores none of the data.
 //!
-//! If the agent is connected to another node, called the host's *gateway*, the stream goes through that node.
+//! A host's *gateway* is the node that its agent is connected to. If that is another node, the stream goes through that node.
 
 use stratavore_proto::frame::{self, FrameError, FrameReader};
 use stratavore_proto::v1::{
@@ -15,13 +15,13 @@ use tonic::Streaming;
 use crate::link::OPEN_TIMEOUT;
 use crate::link::hub::LinkHandle;
 
-/// QUIC sends terminal data before log downloads on the same connection.
+/// The priority of an attached terminal's stream. QUIC sends its data before that of log downloads on the same connection.
 const ATTACH_PRIORITY: i32 = 5;
 
 /// Why a stream to a host failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RelayError {
-    /// The host refused or failed; `code` is one of `StreamError`.
+    /// The host refused or failed; `code` is the code from its `StreamError` message.
     #[error("{message}")]
     Refused { code: String, message: String },
     /// The connection to the agent broke.
@@ -43,6 +43,7 @@ impl From<FrameError> for RelayError {
 
 /// Replies from the host.
 pub(crate) enum Replies {
+    /// Replies that come directly from an agent that is connected to this node.
     Host(FrameReader<quinn::RecvStream>),
     /// Replies that come through the host's gateway. `_channel` keeps the stream counted against the capacity
     /// of its gRPC connection.
@@ -91,6 +92,7 @@ impl Replies {
 
 /// The sending half of a stream to the host, which carries an attached viewer's input.
 pub(crate) enum Requests {
+    /// Requests that go directly to an agent that is connected to this node.
     Host(quinn::SendStream),
     /// Requests that go through the host's gateway.
     Peer(mpsc::Sender<HostStreamRequest>),
@@ -102,9 +104,9 @@ impl Requests {
     pub(crate) async fn send(&mut self, request: &v1::AttachRequest) -> Result<(), RelayError> {
         match self {
             Self::Host(send) => Ok(frame::write(send, request).await?),
-            Self::Peer(up) => {
+            Self::Peer(to_gateway) => {
                 let message = host_stream_request::Message::Attach(request.clone());
-                let sent = up.send(HostStreamRequest { message: Some(message) }).await;
+                let sent = to_gateway.send(HostStreamRequest { message: Some(message) }).await;
                 sent.map_err(|_| RelayError::Broken("the gateway ended the stream".to_owned()))
             }
         }
@@ -127,11 +129,11 @@ pub(crate) async fn open(
     link: &LinkHandle,
     request: stream_header::Request,
 ) -> Result<(Requests, Replies), RelayError> {
-    let attach = matches!(request, stream_header::Request::Attach(_));
+    let is_attach = matches!(request, stream_header::Request::Attach(_));
     let opening = async {
         let (mut send, recv) =
             link.quic().open_bi().await.map_err(|error| RelayError::Broken(error.to_string()))?;
-        if attach {
+        if is_attach {
             send.set_priority(ATTACH_PRIORITY).ok();
         }
         frame::write(&mut send, &StreamHeader { request: Some(request) }).await?;
@@ -146,7 +148,7 @@ pub(crate) async fn open(
 pub(crate) async fn relay_both_ways<T, E>(
     mut input: impl Stream<Item = v1::AttachRequest> + Unpin,
     (mut requests, mut replies): (Requests, Replies),
-    out: mpsc::Sender<Result<T, E>>,
+    to_viewer: mpsc::Sender<Result<T, E>>,
     convert: impl Fn(Result<host_stream_reply::Reply, RelayError>) -> Result<T, E>,
 ) {
     let forward_input = async {
@@ -155,7 +157,7 @@ pub(crate) async fn relay_both_ways<T, E>(
                 break;
             }
         }
-        // The viewer closed its side: the host ends the stream when it has seen that.
+        // The input has ended. The host ends the stream when it has seen that, and its output is relayed until then.
         requests.finish();
         std::future::pending::<()>().await;
     };
@@ -163,7 +165,7 @@ pub(crate) async fn relay_both_ways<T, E>(
         while let Some(reply) = replies.next().await.transpose() {
             let item = convert(reply);
             let failed = item.is_err();
-            if out.send(item).await.is_err() || failed {
+            if to_viewer.send(item).await.is_err() || failed {
                 break;
             }
         }
@@ -171,6 +173,6 @@ pub(crate) async fn relay_both_ways<T, E>(
     tokio::select! {
         () = forward_input => {}
         () = forward_output => {}
-        () = out.closed() => {}
+        () = to_viewer.closed() => {}
     }
 }

@@ -7,15 +7,18 @@ use hmac::{Hmac, Mac};
 use sha2::Sha256;
 use stratavore_model::Millis;
 
-/// The length of a channel's id.
+/// The length of a channel's id in bytes. As text, the id is written in hex.
 pub(crate) const CHANNEL_BYTES: usize = 5;
+/// The signature is the HMAC, cut to this length.
 const SIGNATURE_BYTES: usize = 16;
 /// The longest encoded ticket, which is what a Telegram button can carry.
 const TEXT_BYTES_MAX: usize = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Ticket {
+    /// The channel's id.
     pub(super) channel: String,
+    /// The question's id.
     pub(super) question: String,
     /// The number of the choice, counted from 1. `None` for a link, where the person chooses on the web page.
     pub(super) choice: Option<u8>,
@@ -29,6 +32,8 @@ pub(super) fn mac(key: &[u8], data: &[u8]) -> Option<Hmac<Sha256>> {
 }
 
 impl Ticket {
+    /// Encodes the ticket as base64url of: channel id, choice (0 for none), expiry in seconds, question id, signature. Returns `None`
+    /// if the channel's id is not hex, or the ticket does not fit the format or [`TEXT_BYTES_MAX`].
     pub(super) fn sign(&self, key: &[u8]) -> Option<String> {
         let mut bytes = HEXLOWER.decode(self.channel.as_bytes()).ok()?;
         bytes.push(self.choice.unwrap_or(0));
@@ -39,7 +44,8 @@ impl Ticket {
         Some(BASE64URL_NOPAD.encode(&bytes)).filter(|text| text.len() <= TEXT_BYTES_MAX)
     }
 
-    /// Decodes a ticket, if it is signed with the key of the channel that it names. The caller must check the expiry.
+    /// Decodes a ticket, if it is signed with the key of the channel that it names. `key_of` looks that key up by the
+    /// channel's id. The caller must check the expiry.
     pub(super) fn verify<'a>(text: &str, key_of: impl FnOnce(&str) -> Option<&'a [u8]>) -> Option<Self> {
         let text = Some(text).filter(|text| text.len() <= TEXT_BYTES_MAX)?;
         let bytes = BASE64URL_NOPAD.decode(text.as_bytes()).ok()?;

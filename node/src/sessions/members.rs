@@ -1,5 +1,5 @@
-//! Implements the `Cluster` trait, through which the session store learns who the nodes are and calls its
-//! peers on them.
+//! Implements the `Cluster` trait, through which this node's session store learns who the nodes are and calls the stores
+//! of the other nodes. The store is the replicated storage for the conversations and files of sessions.
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -15,9 +15,12 @@ use crate::peer::channels::Channels;
 /// The size limit of a message between the stores of two nodes.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
+/// The cluster as the store of one node sees it.
 pub(super) struct Members {
+    /// This node.
     pub(super) node: NodeId,
     pub(super) raft: Handle,
+    /// The gRPC connections to the other nodes.
     pub(super) channels: Channels,
 }
 
@@ -26,6 +29,7 @@ impl Cluster for Members {
         self.node.0
     }
 
+    /// Normally one set of voters, and two during a membership change.
     fn voters(&self) -> Vec<Vec<u64>> {
         self.raft.voter_sets()
     }
@@ -34,17 +38,19 @@ impl Cluster for Members {
         self.raft.leadership().borrow().is_leader
     }
 
+    /// Whether nothing was ever stored in this cluster.
     fn is_unused(&self) -> bool {
         !self.raft.read(super::has_store)
     }
 
-    /// The keys that encrypt the store's copy in object storage. They derive from the first CA's key, which
-    /// every backup contains.
+    /// The keys that encrypt the store's copy in object storage. They derive from the private key of the CA that the
+    /// cluster was created with, which every backup contains.
     fn archive_keys(&self) -> Vec<[u8; 32]> {
         let derived = |secret: &[u8]| {
             Sha256::new_with_prefix("stratavore archive 1").chain_update(secret).finalize().into()
         };
         self.raft.read(|state| {
+            // `first_ca` returns the certificate and the key.
             state.cluster().map(|cluster| derived(cluster.first_ca().1.reveal())).into_iter().collect()
         })
     }

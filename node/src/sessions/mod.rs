@@ -1,6 +1,8 @@
-//! The node's part in sessions. It connects the *store*, the replicated storage for sessions' journals and
-//! checkpoint files (*packs*), to the cluster, answers hosts' calls, and deletes old sessions. The *archive*
-//! is an optional copy of the store in object storage.
+//! The node's part in sessions: it connects the store to the cluster, answers hosts' calls, and deletes old sessions. A *session* is one
+//! conversation of a coding agent, with its files.
+//!
+//! The *store* is the replicated storage for sessions. It holds *streams*, which are files that only grow: *journals* with the records
+//! of a session, and *packs* with its checkpointed files. The *archive* is an optional copy of the store in object storage.
 
 pub(crate) mod calls;
 mod copy;
@@ -33,8 +35,9 @@ use crate::propose::until_committed;
 
 pub(crate) use members::MESSAGE_BYTES_MAX;
 
-/// The most streams in one page of a listing, which must fit into a frame.
+/// The most streams in one page of a listing. A page must fit into one message to a host.
 const PAGE_MAX: usize = 4096;
+/// How long a proposal is retried.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The handle of this node's session store. Cheap to clone.
@@ -47,7 +50,9 @@ pub(crate) struct Sessions {
     pub(crate) api: Arc<OnceLock<Weak<crate::api::Api>>>,
     node: NodeId,
     raft: Handle,
+    /// The connections of the agents that are connected to this node.
     hub: Hub,
+    /// The gRPC connections to the other nodes.
     channels: Channels,
 }
 
@@ -86,6 +91,7 @@ impl Sessions {
             // in docs/protocol.md).
             self.raft.read(check_version)?;
             match self.propose(Actor::Node(self.node), Command::OpenStore(OpenStore {})).await {
+                // This node's proposal was the first, so it founds (initializes) the empty store.
                 Ok(()) => self.store.found().await?,
                 Err(ApiError::Rejected(Rejected { code: Code::AlreadyInitialized, .. })) => {}
                 Err(error) => return Err(error),
@@ -100,8 +106,8 @@ impl Sessions {
         Ok(Box::pin(until_committed(&self.raft, entry, TIMEOUT)).await?.reply.into_result().map(drop)?)
     }
 
-    /// Refuses a pack that will not fit completely, since a partial one would only waste space. There is no
-    /// check with an archive, which frees space as it takes over data.
+    /// Refuses a pack that will not fit completely, since a partial one would only waste space. `bytes` is what remains to
+    /// be appended. There is no check with an archive, which frees space as it takes over data.
     fn check_capacity(&self, key: &Key, bytes: u64) -> Result<(), Error> {
         let status = self.store.status();
         let free = status.bytes_max.saturating_sub(status.bytes);
@@ -132,6 +138,7 @@ impl Sessions {
         };
         let alarms = [
             (percent >= 80).then_some(full),
+            // A store is whole once it has caught up with all acknowledged data.
             (!status.whole).then_some(behind),
             status.archive_error.as_ref().map(archive),
         ];
@@ -139,6 +146,7 @@ impl Sessions {
     }
 }
 
+/// Whether the store was ever used in this cluster.
 fn has_store(state: &State) -> bool {
     state.cluster().is_some_and(|cluster| cluster.has_store)
 }
@@ -156,7 +164,7 @@ fn key_of(StoreKey { scope, epoch, file }: StoreKey) -> Key {
     Key { scope, epoch, file }
 }
 
-/// Does no authorization: `calls` and `api` do that.
+/// Serves requests to the store. It does no authorization: the modules `calls` and `api` do that.
 impl Remote for Sessions {
     type Error = ApiError;
 
@@ -176,6 +184,7 @@ impl Remote for Sessions {
             Some(Verb::List(_)) => {
                 let mut all = store.list(&key.scope).await?;
                 all.retain(|stream| stream.key.file.starts_with(&key.file));
+                // In a listing, `length` is the number of all matching streams, and `offset` is the number of the page's first one.
                 response.length = all.len() as u64;
                 let page = all.into_iter().skip(usize::try_from(offset).unwrap_or(usize::MAX)).take(PAGE_MAX);
                 response.streams = page

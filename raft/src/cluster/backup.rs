@@ -44,14 +44,16 @@ pub struct BackupHeader {
     pub nonce: [u8; 16],
     /// The backup includes everything up to this index.
     pub index: u64,
+    /// The Raft term of the entry at `index`.
     pub term: u64,
-    /// The cluster version in force. A program that supports only older versions cannot restore the backup (rule P22).
+    /// The cluster version, which names the set of features in force. A program that supports only older versions cannot restore the
+    /// backup (rule P22).
     pub cluster_version: u32,
     /// The node that wrote the backup.
     pub node_id: NodeId,
     /// The cluster's time when the backup was taken.
     pub at: Millis,
-    /// `None` if the cluster version was too old to support reserving a node.
+    /// The identity for the first node after a restore. `None` if the cluster version was too old to support reserving a node.
     pub reserved: Option<ReservedNode>,
 }
 
@@ -115,6 +117,7 @@ impl Handle {
         path: &Path,
         reserved: Option<ReservedNode>,
     ) -> Result<BackupHeader, BackupError> {
+        // Wait until this node has applied every acknowledged write.
         self.linearize().await?;
         if let Some(damage) = self.state_damage() {
             return Err(BackupError::Damaged { path: path.to_path_buf(), detail: damage });
@@ -126,12 +129,13 @@ impl Handle {
     }
 }
 
+/// Writes the backup to `PATH.part`, and renames that into place. It blocks.
 fn write_file(
     store: &StateStore,
     path: &Path,
     reserved: Option<ReservedNode>,
 ) -> Result<BackupHeader, BackupError> {
-    let failed = BackupError::io(path);
+    let to_backup_error = BackupError::io(path);
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".part");
     let temporary = PathBuf::from(temporary);
@@ -147,7 +151,9 @@ fn write_file(
         let mut out = BufWriter::new(file);
         out.write_all(MAGIC)?;
         write_frame(&mut out, &header.to_pb().encode_to_vec())?;
-        snapshot_stream::read_parts(&Vote::new(0, 0), &meta, &exported, |part| {
+        // The snapshot format includes the sender's Raft vote. A restore records a new one.
+        let placeholder_vote = Vote::new(0, 0);
+        snapshot_stream::read_parts(&placeholder_vote, &meta, &exported, |part| {
             write_frame(&mut out, &pb::SnapshotRequest { part: Some(part) }.encode_to_vec())
         })?;
         out.into_inner().map_err(io::IntoInnerError::into_error)?.sync_all()?;
@@ -157,7 +163,7 @@ fn write_file(
         )?;
         Ok(header)
     };
-    write().map_err(failed).inspect_err(|_| {
+    write().map_err(to_backup_error).inspect_err(|_| {
         // The error is ignored because the file may not have been created.
         drop(fs::remove_file(&temporary));
     })
@@ -210,13 +216,13 @@ impl Backup {
         Ok(Self { path: path.to_path_buf(), input, header: decode_header(path, &body)? })
     }
 
-    /// The next part of the snapshot; the trailer is the last one.
+    /// Reads the next part of the snapshot. The parts are the snapshot's own header, chunks of data, and finally a trailer.
     pub(crate) fn part(&mut self) -> Result<Part, BackupError> {
         let damaged = |detail: String| BackupError::Damaged { path: self.path.clone(), detail };
         let body = read_frame(&mut self.input).map_err(|error| damaged(error.to_string()))?;
-        let part =
+        let request =
             pb::SnapshotRequest::decode(body.as_slice()).map_err(|error| damaged(error.to_string()))?;
-        part.part.ok_or_else(|| damaged("a part is empty".into()))
+        request.part.ok_or_else(|| damaged("a part is empty".into()))
     }
 }
 

@@ -1,5 +1,5 @@
-//! The log store's in-memory state: the log's positions, its size, and a cache of the newest entries. This file also has the scan that
-//! checks the stored log at startup.
+//! The in-memory state of the store for the Raft log: the log's positions, its size, and a cache of the newest entries. This file also
+//! has the scan that checks the stored log at startup.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,7 +14,7 @@ use crate::log::store::{Cell, decode_entry, read_cell};
 use crate::record::position::{log_id_from_pb, vote_from_pb};
 use crate::types::{LogEntry, LogId, Vote};
 
-/// Newest entries cached for apply and replication; a follower further behind is served from disk.
+/// The most entries in the cache, which serves applying and replication. A follower further behind is served from disk.
 const CACHE_ENTRIES_MAX: usize = 4096;
 /// The limit of the cache, counted in stored bytes. The leader also keeps its entries decoded, which takes several times as much memory.
 const CACHE_BYTES_MAX: usize = 2 << 20;
@@ -22,12 +22,14 @@ const CACHE_BYTES_MAX: usize = 2 << 20;
 /// The log's size is tracked per group of this many entries. Purging by size removes whole groups.
 const SIZE_GROUP_ENTRIES: u64 = 1024;
 
+/// What the log store knows about its log without reading the disk.
 #[derive(Debug, Default)]
 pub(crate) struct Tail {
     pub(crate) vote: Option<Vote>,
     pub(crate) committed: Option<LogId>,
-    /// The committed position as stored in the database.
+    /// The committed position as stored in the database, which may be behind `committed`.
     pub(crate) stored_committed: Option<LogId>,
+    /// Id of the last entry that was purged, that is, deleted from the front of the log.
     pub(crate) purged: Option<LogId>,
     /// Id of the last entry present; `None` when the log is empty or all of it is purged.
     pub(crate) last: Option<LogId>,
@@ -40,7 +42,7 @@ pub(crate) struct Tail {
     cache_bytes: usize,
     /// For each group of up to [`SIZE_GROUP_ENTRIES`] entries: the index of its first entry, and its stored bytes.
     sizes: VecDeque<(u64, u64)>,
-    /// The sum of `sizes`.
+    /// The stored bytes of all groups in `sizes`.
     bytes: u64,
 }
 
@@ -63,6 +65,7 @@ impl Tail {
     /// # Errors
     /// When stored metadata, such as the vote, is damaged, or the database cannot be read at all.
     pub(crate) fn scan(db: &DB) -> io::Result<Scan> {
+        // A cell is a single value of metadata that is stored beside the entries.
         let committed = read_cell::<pb::LogId>(db, Cell::Committed)?.map(log_id_from_pb);
         let mut tail = Self {
             vote: read_cell::<pb::Vote>(db, Cell::Vote)?.map(vote_from_pb),
@@ -82,6 +85,7 @@ impl Tail {
         Ok(Scan::Intact(tail))
     }
 
+    /// Checks and decodes the stored entry that must have the index `expected`. Returns the entry, its stored size and its checksum.
     fn check(&self, expected: u64, key: &[u8], value: &[u8]) -> io::Result<(LogEntry, usize, u32)> {
         let invalid = |detail: String| io::Error::new(io::ErrorKind::InvalidData, detail);
         let found = key
@@ -93,6 +97,7 @@ impl Tail {
         }
         let record =
             codec::open(found, value).map_err(|error| invalid(format!("log entry {found}: {error}")))?;
+        // `chain` is the checksum of the predecessor, as this entry has stored it.
         if self.last.is_some() && record.chain != self.checksum {
             return Err(invalid(format!("log entry {found} does not follow the entry before it")));
         }
@@ -142,12 +147,12 @@ impl Tail {
     pub(crate) fn excess(&self, bytes_max: u64) -> Option<u64> {
         let mut bytes = self.bytes;
         let mut upto = None;
-        for ((_, size), (next, _)) in self.sizes.iter().zip(self.sizes.iter().skip(1)) {
+        for ((_, size), (next_group_start, _)) in self.sizes.iter().zip(self.sizes.iter().skip(1)) {
             if bytes <= bytes_max {
                 break;
             }
             bytes -= size;
-            upto = Some(next - 1);
+            upto = Some(next_group_start - 1);
         }
         upto
     }
@@ -159,7 +164,7 @@ impl Tail {
         if kept.is_none() {
             self.first = None;
         }
-        // A partly truncated group keeps its whole size, since overestimating is harmless.
+        // Drop the groups that begin after `kept`. A partly truncated group keeps its whole size, since overestimating is harmless.
         let next = kept.next_index();
         while self
             .sizes
@@ -174,7 +179,7 @@ impl Tail {
         }
     }
 
-    /// Forgets everything up to `upto`.
+    /// Forgets all entries up to and including `upto`.
     pub(crate) fn purge(&mut self, upto: LogId) {
         self.purged = Some(upto);
         if self.last.is_none_or(|last| last.index() <= upto.index()) {
@@ -216,9 +221,9 @@ impl Tail {
             .skip(skip)
             .take(count)
             .take_while(|(_, size)| {
-                let first = bytes == 0;
+                let is_first = bytes == 0;
                 bytes += size;
-                first || bytes <= bytes_max
+                is_first || bytes <= bytes_max
             })
             .map(|(entry, _)| entry.clone())
             .collect();

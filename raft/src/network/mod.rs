@@ -1,5 +1,7 @@
-//! Raft traffic between nodes, over gRPC. The caller supplies a connector that opens the TLS connections, so this crate knows nothing
-//! about certificates. Each call names the cluster and the node that it is meant for, and the receiver checks both.
+//! Raft traffic between nodes, over gRPC. The user of this crate supplies a [`Connector`] that opens the TLS connections, so this
+//! crate knows nothing about certificates.
+//!
+//! Each call names the cluster and the node that it is meant for, and the receiver checks both.
 
 pub(crate) mod client;
 mod exchange;
@@ -13,12 +15,12 @@ use futures::future::BoxFuture;
 use stratavore_model::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// Metadata key with the cluster's id.
+/// The gRPC metadata key for the cluster's id.
 const CLUSTER_KEY: &str = "stratavore-cluster";
-/// Metadata key with the id of the intended node.
+/// The gRPC metadata key for the id of the node that a call is meant for.
 const TARGET_KEY: &str = "stratavore-target";
 
-/// The size limit of a message on the raft port. Appends and snapshot chunks have only a few MiB.
+/// The size limit of a message on the raft port. Batches of log entries and chunks of a snapshot have only a few MiB.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
 /// The node that a [`Connector`] is asked to connect to.

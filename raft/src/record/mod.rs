@@ -1,5 +1,7 @@
 //! Converts everything that Raft stores and replicates to and from protobuf: commands, the rows of the state, events and log positions.
-//! The conversions for the public API are in the `node` crate.
+//! Each of these is a *record*. The conversions for the public API are in the `node` crate.
+//!
+//! The methods `store` and `load` of [`Stored`] convert a value to and from its protobuf message. They do no I/O.
 //!
 //! Decoding is strict. A missing field, an unknown enum number or an unset `oneof` is an error that stops the node, because skipping data
 //! from a newer version would make the nodes' states differ (rule P22 in docs/protocol.md).
@@ -49,21 +51,24 @@ pub fn encode_entry(entry: &model::Entry) -> Bytes {
     entry.store().encode_to_vec().into()
 }
 
-/// An empty batch entry with the timestamp `at`. The caller adds the proposals, each of which is accepted or refused separately.
+/// An empty batch entry with the timestamp `at`. A batch puts several proposed entries into one entry of the Raft log. The caller
+/// adds them, and each is accepted or refused separately.
 pub(crate) fn empty_batch(at: model::Millis) -> model::Entry {
     let command = model::Command::Batch(Vec::new());
     model::Entry { actor: model::Actor::System, request_id: None, at, term: None, command }
 }
 
-/// Encodes a batch from its already encoded parts: the same bytes as [`encode_entry`] gives for the whole, without encoding each part
-/// again.
+/// Encodes a batch from `parts`, which are its already encoded entries. The result is the same as [`encode_entry`] gives for the whole
+/// batch, but no entry is encoded again.
 pub(crate) fn encode_batch<'a>(at: model::Millis, parts: impl Iterator<Item = &'a Bytes> + Clone) -> Bytes {
     use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
     /// The field numbers of `Entry.batch` and `Batch.entries` in `record.proto`.
     const BATCH: u32 = 32;
     const ENTRIES: u32 = 1;
-    let framed = |part: &Bytes| 1 + encoded_len_varint(part.len() as u64) + part.len();
-    let length: usize = parts.clone().map(framed).sum();
+    // Each part is preceded by a key of one byte and by its length.
+    let framed_length = |part: &Bytes| 1 + encoded_len_varint(part.len() as u64) + part.len();
+    let length: usize = parts.clone().map(framed_length).sum();
+    // Encode the entry without its command first, and then append the batch field by hand.
     let mut head = empty_batch(at).store();
     head.command = None;
     let mut bytes = Vec::with_capacity(length + head.encoded_len() + 16);

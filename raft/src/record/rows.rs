@@ -1,7 +1,13 @@
 //! Maps the rows of the replicated state to and from protobuf. The types and their fields are documented in the `model` crate.
 //!
-//! In `message!`, a field `a` has the same name in the struct and in the message, `a: b` is called `b` in the message, and `a: T { c: d
-//! }` flattens a nested struct. `choice!` maps an enum to a `oneof`. The macros are in `fields.rs`.
+//! The macros are in `fields.rs`. `choice!` maps an enum to a `oneof`. `message!(Struct as Message { … })` maps a struct to a message:
+//!
+//! - `a` is a field with the same name in both.
+//! - `a: b` is called `a` in the struct and `b` in the message.
+//! - `a: T { c: d }` flattens the nested struct `a` of type `T`: its field `c` is the message's field `d`.
+//!
+//! [`Stored`] converts a whole value, and [`Field`] converts a value that is a field of a message. Their methods `store` and `put`
+//! convert to protobuf, and `load` and `take` convert back.
 
 use model::{Row, StoredReply, TokenState, Want};
 use stratavore_model as model;
@@ -112,8 +118,8 @@ impl Field for Want {
     }
 }
 
-/// `Marks` holds optional facts about a runner. The message is left out when none is set, so that rows of the first release keep their
-/// bytes.
+/// `Marks` holds optional facts about a runner. The message is left out when none is set, so that a row that this program's first
+/// release wrote is still encoded to the same bytes.
 impl Field for model::Marks {
     type Pb = Option<pb::Marks>;
 

@@ -12,7 +12,7 @@ use crate::shim::ended::WaitResult;
 use crate::shim::failure::StartStep;
 
 /// Highest signal number, real-time ones included.
-const SIGNALS: i32 = 64;
+const SIGNAL_MAX: i32 = 64;
 
 /// Which namespaces the command gets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub(crate) struct Child<'a> {
     pub(crate) gate: BorrowedFd<'a>,
     /// A pipe on which a failure is reported; a successful exec closes it.
     pub(crate) report: BorrowedFd<'a>,
-    /// Where the init of a PID namespace reports the command's end.
+    /// A pipe on which the init of a PID namespace reports the command's end.
     pub(crate) init_report: Option<BorrowedFd<'a>>,
     pub(crate) namespaces: Namespaces,
     /// Directory of the v2 cgroup to start in.
@@ -52,12 +52,12 @@ pub(crate) struct Child<'a> {
     pub(crate) oom_score_adj: Option<Vec<u8>>,
     /// `uid_map` and `gid_map` lines of a user namespace.
     pub(crate) maps: (Vec<u8>, Vec<u8>),
-    /// The account to run under.
+    /// The Unix user to run as; none keeps the shim's.
     pub(crate) uid: Option<u32>,
 }
 
 impl Child<'_> {
-    /// Forks the command (or the init above it). Returns in the shim only.
+    /// Forks the command, or the init that will fork it. Returns in the shim only.
     pub(crate) fn spawn(&self) -> io::Result<Pid> {
         let argv = pointers(&self.argv);
         let env = pointers(&self.env);
@@ -69,9 +69,9 @@ impl Child<'_> {
             Side::Parent(pid) => Ok(pid),
             Side::Child => {
                 let (step, errno) = if self.namespaces == Namespaces::Shared {
-                    self.command(&argv, &env, &mut script)
+                    self.run_command(&argv, &env, &mut script)
                 } else {
-                    self.init(&argv, &env, &mut script)
+                    self.run_init(&argv, &env, &mut script)
                 };
                 self.fail(step, errno)
             }
@@ -106,7 +106,8 @@ impl Child<'_> {
     }
 
     /// Sets up the process and executes the command. Returns only on failure, with the failed step and its errno.
-    fn command(
+    /// `script` is the argv for /bin/sh, in case the program is a script without a `#!` line.
+    fn run_command(
         &self,
         argv: &[*const c_char],
         env: &[*const c_char],
@@ -115,6 +116,7 @@ impl Child<'_> {
         // SAFETY: between fork and exec, single-threaded; every pointer was made before the fork and is NUL-terminated
         // or a null-terminated array; descriptors are open in this process.
         unsafe {
+            // Writing "0" to a `cgroup.procs` file moves the writer into that cgroup.
             for procs in &self.join {
                 libc::write(procs.as_raw_fd(), c"0".as_ptr().cast(), 1);
             }
@@ -132,10 +134,12 @@ impl Child<'_> {
                 }
             }
             restore_signals();
+            // The shim has turned transparent huge pages off for itself. The command must not inherit that.
             libc::prctl(libc::PR_SET_THP_DISABLE, 0, 0, 0, 0);
             if !self.wait_for_gate() {
                 exit_now(127);
             }
+            // Every descriptor above stderr is closed by the exec.
             libc::syscall(libc::SYS_close_range, 3u32, u32::MAX, libc::CLOSE_RANGE_CLOEXEC);
             if let Some(uid) = self.uid
                 && let Err(errno) = crate::account::chown_stdio(&self.stdio, uid)
@@ -153,14 +157,14 @@ impl Child<'_> {
     /// Tries the programs in order; returns the most informative errno.
     ///
     /// # Safety
-    /// As [`Child::command`].
+    /// As [`Child::run_command`].
     unsafe fn exec(
         &self,
         argv: &[*const c_char],
         env: &[*const c_char],
         script: &mut [*const c_char],
     ) -> i32 {
-        let mut best = libc::ENOENT;
+        let mut best_errno = libc::ENOENT;
         for program in &self.programs {
             // SAFETY: null-terminated arrays of NUL-terminated strings, all alive.
             unsafe {
@@ -169,15 +173,15 @@ impl Child<'_> {
                     libc::ENOEXEC => {
                         script[1] = program.as_ptr();
                         libc::execve(c"/bin/sh".as_ptr(), script.as_ptr(), env.as_ptr());
-                        best = libc::ENOEXEC;
+                        best_errno = libc::ENOEXEC;
                     }
                     libc::ENOENT | libc::ENOTDIR => {}
-                    // "Not permitted" is more informative than "not found" further along the PATH.
-                    other => best = other,
+                    // An error such as "not permitted" is more informative than a "not found" further along the PATH.
+                    other => best_errno = other,
                 }
             }
         }
-        best
+        best_errno
     }
 
     /// Waits on the `gate` pipe. Returns true when the shim allows the exec, and false when it has died.
@@ -194,7 +198,7 @@ impl Child<'_> {
 
     /// Runs as pid 1 of the namespace: dies with the shim, reaps orphans, reports the command's exit, and exits after the last process.
     /// The command itself must not be pid 1, because the kernel would not deliver SIGTERM to it.
-    fn init(
+    fn run_init(
         &self,
         argv: &[*const c_char],
         env: &[*const c_char],
@@ -205,17 +209,18 @@ impl Child<'_> {
             return (StartStep::Namespace, errno);
         }
         let command = match fork() {
-            Ok(Side::Child) => return self.command(argv, env, script),
+            Ok(Side::Child) => return self.run_command(argv, env, script),
             Ok(Side::Parent(command)) => command,
             Err(error) => return (StartStep::Namespace, error.raw_os_error().unwrap_or(libc::EAGAIN)),
         };
         let Some(report) = self.init_report else { exit_now(127) };
         close_all_but(&[report.as_raw_fd()]);
         loop {
+            // With no options, this blocks until a child ends.
             match wait_with(0) {
                 WaitResult::Ended(pid, ended) if pid == command => {
                     let bytes = ended.report();
-                    // SAFETY: writes from a local buffer; a pipe takes 32 bytes at once.
+                    // SAFETY: writes from a local buffer; a pipe takes the report's 32 bytes at once.
                     unsafe {
                         libc::write(report.as_raw_fd(), bytes.as_ptr().cast(), bytes.len());
                     }
@@ -226,6 +231,7 @@ impl Child<'_> {
         }
     }
 
+    /// Prepares the new namespaces from inside: ties the init's life to the shim's, writes the id maps, and mounts a new `/proc`.
     fn enter_namespace(&self) -> Result<(), i32> {
         // SAFETY: constant strings and owned buffers; affects only this process and its own mount namespace.
         unsafe {
@@ -239,8 +245,8 @@ impl Child<'_> {
             }
             let none = std::ptr::null();
             // New mounts on the host still appear in this namespace, but ours do not appear on the host.
-            let private = libc::MS_REC | libc::MS_SLAVE;
-            if libc::mount(none, c"/".as_ptr(), none, private, none.cast()) < 0 {
+            let propagation = libc::MS_REC | libc::MS_SLAVE;
+            if libc::mount(none, c"/".as_ptr(), none, propagation, none.cast()) < 0 {
                 return Err(errno());
             }
             let proc_flags = libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
@@ -252,6 +258,7 @@ impl Child<'_> {
         Ok(())
     }
 
+    /// Reports the failed step to the shim, and exits.
     fn fail(&self, step: StartStep, errno: i32) -> ! {
         let bytes = step.report(errno);
         // SAFETY: writes from a local buffer.
@@ -265,6 +272,7 @@ impl Child<'_> {
 /// A flag of clone3 since Linux 5.7. It is defined here because its value does not fit the type that `libc` gives the other flags.
 const CLONE_INTO_CGROUP: u64 = 0x2_0000_0000;
 
+/// A null-terminated array of pointers to `strings`, as execve takes it.
 fn pointers(strings: &[CString]) -> Vec<*const c_char> {
     strings.iter().map(|string| string.as_ptr()).chain([std::ptr::null()]).collect()
 }
@@ -278,10 +286,11 @@ fn errno() -> i32 {
 fn restore_signals() {
     // The kernel's `struct sigaction` (handler, flags, restorer, mask), all zero, which means SIG_DFL.
     let default = [0usize; 4];
+    // A signal mask that blocks nothing.
     let empty = 0u64;
     // SAFETY: changes dispositions and the mask of this process only; both structures outlive the calls.
     unsafe {
-        for signal in 1..=SIGNALS {
+        for signal in 1..=SIGNAL_MAX {
             let none = std::ptr::null_mut::<libc::c_void>();
             libc::syscall(libc::SYS_rt_sigaction, signal, default.as_ptr(), none, size_of::<u64>());
         }
@@ -300,8 +309,8 @@ unsafe fn write_file(path: &CStr, content: &[u8]) -> Result<(), i32> {
             return Err(errno());
         }
         let written = libc::write(fd, content.as_ptr().cast(), content.len());
-        let failed = errno();
+        let write_errno = errno();
         libc::close(fd);
-        if written < 0 { Err(failed) } else { Ok(()) }
+        if written < 0 { Err(write_errno) } else { Ok(()) }
     }
 }

@@ -25,6 +25,7 @@ use crate::app::App;
 use crate::complete;
 use crate::errors::{Failure, Result};
 
+/// The size limit of one message from the MCP client. Each message is one line.
 const LINE_BYTES_MAX: usize = 1 << 20;
 /// At most this many tool calls run concurrently. Further calls wait.
 const CALLS_MAX: usize = 64;
@@ -40,6 +41,7 @@ pub(crate) struct McpArgs {
 /// through this channel to [`run_jobs`].
 struct Server(mpsc::Sender<Job>);
 
+/// One tool call that waits to be run.
 struct Job {
     call: CallToolRequestParams,
     /// Receives the result. The channel closes if the MCP client cancels the call.
@@ -80,6 +82,7 @@ impl ServerHandler for Server {
         };
         // A failure is returned as a tool result, and not as a protocol error, so that the model reads it and can react.
         Ok(CallToolResponse::Complete(
+            // `ct` is the token that is cancelled when the MCP client cancels the call.
             match context.ct.run_until_cancelled(Box::pin(result)).await.flatten() {
                 Some(Ok(value)) => CallToolResult::structured(value),
                 Some(Err(failure)) => CallToolResult::error(vec![ContentBlock::text(failure.render())]),
@@ -91,7 +94,9 @@ impl ServerHandler for Server {
 
 /// Serves until stdin ends.
 pub(crate) async fn run(app: &App, args: McpArgs) -> Result<ExitCode> {
+    // `--god` lifts quotas and budgets, and a program must stay within those.
     chat::refuse_god(app)?;
+    // Inside a runner, act with that runner's identity, even if the host's user has a login.
     app.prefer_runner_access();
     let project = args.project.or_else(|| Some(app.runner_access()?.project));
     let tools = Tools::new(app, project);
@@ -114,6 +119,7 @@ pub(crate) async fn run(app: &App, args: McpArgs) -> Result<ExitCode> {
     OK
 }
 
+/// Runs the queued tool calls concurrently on the current task. A call that its client cancels is dropped.
 async fn run_jobs(tools: &Tools<'_>, mut queue: mpsc::Receiver<Job>) {
     let run_job = async |Job { call, mut answer }: Job| {
         let arguments = Value::Object(call.arguments.unwrap_or_default());

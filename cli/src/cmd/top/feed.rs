@@ -1,4 +1,5 @@
-//! Fetches the data of the `top` dashboard and keeps it current. Runners and questions arrive as streams, and everything else is polled.
+//! Fetches the data of the `top` dashboard and keeps it current. Runners and the questions that sessions ask arrive as streams.
+//! Everything else is polled.
 //!
 //! A quiet stream looks the same as a stream from a node that has lost contact with the cluster. So the cluster status is polled over the
 //! same connection: each status that reports a quorum proves that the streams are up to date.
@@ -48,6 +49,7 @@ const SESSION_STATES: &str =
 /// The result of a loop that runs until a call fails.
 type UntilFailure = std::result::Result<Infallible, Status>;
 
+/// The source of the dashboard's data. It sends each update to the dashboard through `sender`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Feed<'a> {
     pub(super) app: &'a App,
@@ -82,13 +84,14 @@ impl Feed<'_> {
 
     /// Connects to one node and runs all streams and polls over that connection. Returns how the connection failed.
     async fn run_connection(self, client: &Client) -> AttemptError {
+        // This call asks the node nothing. It only returns the channel that the client has connected.
         let channel =
             match timeout(TIMEOUT, client.attempt_once(async |channel| Ok(Response::new(channel)))).await {
                 Ok(Ok(channel)) => channel,
                 Ok(Err(failed)) => return failed,
                 Err(_) => return AttemptError::Unreached("no node answers".into()),
             };
-        let all = async {
+        let all_feeds = async {
             self.fetch_status(&channel).await?;
             self.send(Message::RunnersBegin).await;
             tokio::select! {
@@ -99,10 +102,11 @@ impl Feed<'_> {
                 ended = Box::pin(self.poll_sessions()) => ended,
             }
         };
-        let Err(status) = Box::pin(all).await;
+        let Err(status) = Box::pin(all_feeds).await;
         client.classify_error(status)
     }
 
+    /// Passes the cluster's status to the dashboard. Fails if the node has no quorum, so that the feed moves on to another node.
     async fn fetch_status(self, channel: &Channel) -> std::result::Result<(), Status> {
         let mut cluster = client::cluster(channel.clone());
         let answer = timeout(TIMEOUT, cluster.get_status(GetStatusRequest::default())).await;
@@ -153,8 +157,8 @@ impl Feed<'_> {
         loop {
             let began = Instant::now();
             match session::list(self.app, request.clone()).await {
-                Ok((all, _)) => {
-                    self.send(Message::Sessions(all.iter().map(Entry::of_session).collect())).await
+                Ok((sessions, _)) => {
+                    self.send(Message::Sessions(sessions.iter().map(Entry::of_session).collect())).await
                 }
                 Err(failure) if failure.exit() == Exit::Permission => {
                     self.send(Message::Sessions(Vec::new())).await;
@@ -185,6 +189,7 @@ impl Feed<'_> {
         }
     }
 
+    /// Fetches what was spent in the last [`DAYS`] days, by day and project.
     async fn fetch_bill(self) -> Result<Vec<BillLine>> {
         let request = GetBillRequest {
             by: vec!["day".into(), "project".into()],
@@ -198,6 +203,7 @@ impl Feed<'_> {
     /// Returns the newest audit entries, oldest first, and the node's remark about them.
     async fn fetch_audit(self) -> Result<(Vec<AuditEntry>, String)> {
         let (project, page_size) = (self.project.into(), AUDIT_ENTRIES);
+        // `last` asks for the newest page. The loop then pages backwards.
         let mut request = ListAuditRequest { project, page_size, last: true, ..Default::default() };
         let (mut entries, mut note) = (Vec::new(), String::new());
         for _ in 0..AUDIT_PAGES_MAX {
@@ -213,8 +219,8 @@ impl Feed<'_> {
         Ok((entries, note))
     }
 
-    /// Runs `feed`. If the cluster refuses it permanently, this empties the tab and shows the reason there, while the other feeds
-    /// continue.
+    /// Runs `feed`, which fills `tab`. If the cluster refuses it permanently, this empties the tab and shows the reason there,
+    /// while the other feeds continue.
     async fn unless_refused(self, tab: Tab, feed: impl Future<Output = UntilFailure>) -> UntilFailure {
         let Err(status) = feed.await;
         if !is_permanent_refusal(&status) {

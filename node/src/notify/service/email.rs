@@ -19,6 +19,8 @@ use crate::notify::message::Message;
 /// The URL query that turns TLS off, for a server that does not support it.
 const WITHOUT_TLS: &str = "tls=none";
 
+/// Checks the settings of a new e-mail channel. `url` names the mail server, `from` is the sender's address, and the request's `token`
+/// is the SMTP password.
 pub(in crate::notify) fn check(url: &Url, request: &AddChannelRequest, from: &str) -> Result<(), Rejected> {
     for (field, address) in [("to", request.to.as_str()), ("from", from)] {
         if address.parse::<Address>().is_err() {
@@ -45,20 +47,21 @@ pub(in crate::notify) fn check(url: &Url, request: &AddChannelRequest, from: &st
     Ok(())
 }
 
-fn compose(to: &Destination, message: &Message) -> Option<lettre::Message> {
+/// Builds the mail. Returns `None` if that fails, as for an address that cannot be parsed.
+fn compose(destination: &Destination, message: &Message) -> Option<lettre::Message> {
     let header = |name, value: &str| HeaderValue::new(HeaderName::new_from_ascii_str(name), value.into());
     let importance = match message.priority {
         Priority::Min | Priority::Low => "low",
         Priority::Default => "normal",
         Priority::High | Priority::Urgent => "high",
     };
-    let from: Address = to.from.parse().ok()?;
+    let from: Address = destination.from.parse().ok()?;
     // The link comes before the text that the coding agent wrote, since that text could contain a fake link.
     let link = message.link.as_ref().map(|link| format!("See the question and answer:\n{link}\n\n"));
     lettre::Message::builder()
         .message_id(Some(format!("<{}@{}>", message.id, from.domain())))
         .from(Mailbox::new(Some("Stratavore".into()), from))
-        .to(Mailbox::new(None, to.to.parse().ok()?))
+        .to(Mailbox::new(None, destination.to.parse().ok()?))
         .subject(&message.title)
         .header(ContentType::TEXT_PLAIN)
         .raw_header(header("Importance", importance))
@@ -67,14 +70,17 @@ fn compose(to: &Destination, message: &Message) -> Option<lettre::Message> {
         .ok()
 }
 
-pub(super) async fn send(to: &Destination, message: &Message) -> Result<(), ServiceError> {
-    let mail = compose(to, message).ok_or_else(|| ServiceError::new("its addresses cannot be read"))?;
-    let url = super::url(to)?;
+/// Sends the mail, trying each IP address of the mail server in turn.
+pub(super) async fn send(destination: &Destination, message: &Message) -> Result<(), ServiceError> {
+    let mail =
+        compose(destination, message).ok_or_else(|| ServiceError::new("its addresses cannot be read"))?;
+    let url = super::url(destination)?;
+    // A URL puts brackets around an IPv6 address.
     let host = address::host(&url).map(|host| host.to_string().replace(['[', ']'], "")).unwrap_or_default();
     let port = url.port().unwrap_or_else(|| if url.scheme() == "smtps" { 465 } else { 587 });
     let mut outcome = Ok(());
     for server in address::resolve(&host, port).await.map_err(ServiceError::new)? {
-        let transport = transport(to, &url, &host, server).map_err(|error| explain(&error))?;
+        let transport = transport(destination, &url, &host, server).map_err(|error| explain(&error))?;
         match tokio::time::timeout(TIMEOUT, transport.send(mail.clone())).await {
             Ok(Ok(_)) => return Ok(()),
             // An SMTP status or a bad certificate is final. Trying the next address would only hide this reason.
@@ -95,8 +101,9 @@ fn tls_parameters(host: &str) -> Result<TlsParameters, lettre::transport::smtp::
     })
 }
 
+/// Builds an SMTP client for the IP address `server`. `host` is the name that the server's certificate must have.
 fn transport(
-    to: &Destination,
+    destination: &Destination,
     url: &Url,
     host: &str,
     server: SocketAddr,
@@ -106,17 +113,19 @@ fn transport(
         (_, Some(WITHOUT_TLS)) => Tls::None,
         _ => Tls::Required(tls_parameters(host)?),
     };
+    // This builder is called "dangerous" because it starts without TLS. TLS is set right here.
     let mut builder = AsyncSmtpTransport::<Tokio1Executor>::builder_dangerous(server.ip().to_string())
         .port(server.port())
         .tls(tls);
-    if !to.login.is_empty() {
-        builder = builder.credentials(Credentials::new(to.login.clone(), super::token(to).into()));
+    if !destination.login.is_empty() {
+        let credentials = Credentials::new(destination.login.clone(), super::token(destination).into());
+        builder = builder.credentials(credentials);
     }
     Ok(builder.build())
 }
 
-/// Describes an error without quoting the server's response, since the user who sees it may have named any server that the node can
-/// reach.
+/// Describes an error without quoting the server's response. A user can name any server that the node can reach, and must not be
+/// able to read its responses this way.
 fn explain(error: &lettre::transport::smtp::Error) -> ServiceError {
     if let Some(failed) = ServiceError::of_certificate(error) {
         return failed;

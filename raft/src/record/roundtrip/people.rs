@@ -1,4 +1,5 @@
-//! Sample data for the round-trip test: a user with roles, and a schedule (a launch at set times) created by that user.
+//! Sample data for the test that encodes rows to protobuf and decodes them again: a user with roles, and a schedule created by that
+//! user. A schedule launches runners at set times. The values are arbitrary.
 
 use std::sync::Arc;
 
