@@ -47,10 +47,7 @@ pub enum Adoption {
     /// The shim is running, and this client is connected to it.
     Live(Client),
     /// The runner is running, but its shim is unreachable. The observation is built from the files in the directory.
-    Unresponsive {
-        observation: v1::Observation,
-        cause: String,
-    },
+    Unresponsive { observation: v1::Observation, cause: String },
     /// The runner has ended, and its shim has recorded how.
     Exited(v1::Observation),
     /// The shim died before it could record the end. Its remaining processes have been killed, and the record has been written.

@@ -28,7 +28,10 @@ pub(super) enum Dir {
     Empty,
     Live(v1::Observation),
     /// `acknowledged` says that the cluster has confirmed the report of the end.
-    Ended { report: v1::Observation, acknowledged: bool },
+    Ended {
+        report: v1::Observation,
+        acknowledged: bool,
+    },
 }
 
 /// What the cluster knows of one epoch.

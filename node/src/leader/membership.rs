@@ -39,15 +39,9 @@ pub struct Members {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MembershipChange {
     /// Add the node as a learner.
-    Learner {
-        node: NodeId,
-        address: String,
-    },
+    Learner { node: NodeId, address: String },
     /// Update the member's Raft address.
-    Address {
-        node: NodeId,
-        address: String,
-    },
+    Address { node: NodeId, address: String },
     /// Make exactly these members the voters.
     Voters(BTreeSet<NodeId>),
     /// Remove this learner.

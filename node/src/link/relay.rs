@@ -47,10 +47,7 @@ pub(crate) enum Replies {
     Host(FrameReader<quinn::RecvStream>),
     /// Replies that come through the host's gateway. `_channel` keeps the stream counted against the capacity
     /// of its gRPC connection.
-    Peer {
-        responses: Streaming<HostStreamResponse>,
-        _channel: std::sync::Arc<tonic::transport::Channel>,
-    },
+    Peer { responses: Streaming<HostStreamResponse>, _channel: std::sync::Arc<tonic::transport::Channel> },
 }
 
 impl Replies {

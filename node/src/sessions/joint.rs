@@ -31,7 +31,8 @@ impl Sessions {
             self.propose(Actor::Node(self.node), Command::JoinSession(join)).await?;
         }
         let (session, person) = self.current_run(session_run)?;
-        let resume_point = session.resume_point.ok_or_else(|| ApiError::Internal("a joint was lost".into()))?;
+        let resume_point =
+            session.resume_point.ok_or_else(|| ApiError::Internal("a joint was lost".into()))?;
         let mut first_record = Vec::new();
         Record::Begin(Box::new(begin(&session, resume_point, &person))).write(&mut first_record);
         let journal = names::journal(&session.id.to_string(), session_run.number());

@@ -42,12 +42,11 @@ pub(super) async fn run(app: &App, args: ImportArgs) -> Result<()> {
     } else {
         tree::uploadable_directory(&args.from)?
     };
-    let conversation =
-        Conversation::find(args.conversation.as_deref(), &env_var, &dir).map_err(|error| {
-            Failure::new(Exit::NotFound, "there is no conversation to import")
-                .cause(error.to_string())
-                .next("stratavore sessions import --help")
-        })?;
+    let conversation = Conversation::find(args.conversation.as_deref(), &env_var, &dir).map_err(|error| {
+        Failure::new(Exit::NotFound, "there is no conversation to import")
+            .cause(error.to_string())
+            .next("stratavore sessions import --help")
+    })?;
     let (kind, project) = (conversation.kind, args.project.map_or_else(|| new::name_of(&dir), Ok)?);
     // Creates the project if it is missing.
     let min_runners = 1;

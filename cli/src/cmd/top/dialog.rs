@@ -189,9 +189,7 @@ pub(super) enum Phase {
     /// The full text has arrived, but has not been drawn yet.
     Loaded,
     /// The question has been on the screen since this time.
-    Shown {
-        since_ms: i64,
-    },
+    Shown { since_ms: i64 },
     /// The answer is on its way to the cluster.
     Sending,
     /// The question no longer accepts an answer. The dialog stays open, because otherwise keys that were meant for it would act on the
