@@ -8,8 +8,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io::Write;
-use std::path::PathBuf;
+use std::io::{ErrorKind, Write};
+use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use stratavore_adapter::MEMORY;
@@ -94,11 +94,16 @@ pub(super) fn install_memory(mut changes: Vec<Change>, dir: PathBuf, record: Pat
     changes.sort_by_key(|change| change.order);
     let mut known = StoredMemory::default();
     changes.into_iter().for_each(|change| known.apply(change));
-    let new_record = serde_json::to_vec(&known)?;
     let (unstored, current) = changed_memory(dir.clone(), record.clone(), Vec::new())?;
+    // A file that cannot be shared is the only copy of its text, so it is neither overwritten nor removed. The record keeps its last
+    // shared text, to which the file is compared once it can be shared again.
+    known.files.retain(|name, _| !is_unshareable(&dir, name));
+    let (unshareable, shareable): (Files, Files) =
+        current.files.into_iter().partition(|(name, _)| is_unshareable(&dir, name));
+    let files = known.files.clone().into_iter().chain(unshareable).collect();
+    let new_record = serde_json::to_vec(&StoredMemory { order: known.order, files })?;
     known.apply(unstored);
-    current
-        .files
+    shareable
         .keys()
         .filter(|name| !known.files.contains_key(*name))
         .try_for_each(|name| fs::remove_file(dir.join(name)))?;
@@ -145,10 +150,16 @@ pub(super) fn changed_memory(
             let (path, Ok(meta)) = (entry.path(), entry.metadata()) else { continue };
             if meta.is_dir() {
                 to_visit.push(path);
-            } else if meta.is_file() && meta.len() <= FILE_BYTES_MAX {
+            } else if meta.is_file() {
                 let name = path.strip_prefix(&dir).ok().and_then(|name| name.to_str()).map(str::to_owned);
-                files.extend(name.zip(fs::read_to_string(&path).ok().map(|text| redact(&secrets, text))));
+                files.extend(name.zip(shareable_text(&path, &meta).map(|text| redact(&secrets, text))));
             }
+        }
+    }
+    // A file that cannot be shared any more has not been deleted: the other sessions keep its last shared text.
+    for (name, text) in &known.files {
+        if !files.contains_key(name) && is_unshareable(&dir, name) {
+            files.insert(name.clone(), text.clone());
         }
     }
     let differing = |of: &Files, other: &Files| {
@@ -158,6 +169,19 @@ pub(super) fn changed_memory(
     let change =
         Change { order, before: differing(&known.files, &files), after: differing(&files, &known.files) };
     Ok((change, StoredMemory { order, files }))
+}
+
+/// The text of a file, unless the file is too large, unreadable or not UTF-8.
+fn shareable_text(path: &Path, meta: &fs::Metadata) -> Option<String> {
+    if meta.len() <= FILE_BYTES_MAX { fs::read_to_string(path).ok() } else { None }
+}
+
+/// Whether `dir` has a file `name` whose text cannot be shared, or may have one in a folder that cannot be entered.
+fn is_unshareable(dir: &Path, name: &str) -> bool {
+    session_dir::join_inside(dir, name).is_some_and(|path| match fs::symlink_metadata(&path) {
+        Ok(meta) => meta.is_file() && shareable_text(&path, &meta).is_none(),
+        Err(error) => !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
+    })
 }
 
 #[cfg(test)]
@@ -179,5 +203,30 @@ mod tests {
         );
         known.apply(Change { order: 3, before: known.files.clone(), after: Files::new() });
         assert!(known.files.is_empty());
+    }
+
+    #[test]
+    fn a_file_that_cannot_be_shared_any_more_is_neither_deleted_nor_overwritten() {
+        let file = |text: &str| Files::from([("MEMORY.md".to_owned(), text.to_owned())]);
+        for content in [vec![b'x'; FILE_BYTES_MAX as usize + 1], vec![0xff]] {
+            let root = tempfile::tempdir().unwrap();
+            let (dir, record) = (root.path().join("memory"), root.path().join("memory.json"));
+            let path = dir.join("MEMORY.md");
+            let install_text = |text: &str| {
+                let stored = Change { order: 1, before: Files::new(), after: file(text) };
+                install_memory(vec![stored], dir.clone(), record.clone()).unwrap();
+            };
+            let unstored = || {
+                let (change, _) = changed_memory(dir.clone(), record.clone(), Vec::new()).unwrap();
+                (change.before, change.after)
+            };
+            install_text("a\n");
+            fs::write(&path, &content).unwrap();
+            assert_eq!(unstored(), (Files::new(), Files::new()));
+            install_text("a\nb\n");
+            assert!(fs::read(&path).unwrap() == content, "the file was overwritten");
+            fs::remove_file(&path).unwrap();
+            assert_eq!(unstored(), (file("a\n"), Files::new()));
+        }
     }
 }
