@@ -53,10 +53,7 @@ impl RemovedKeys {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
             read => read?,
         };
-        let written = text.lines().filter_map(parse).map(|(spki, _)| spki).collect();
-        if !text.is_empty() && !text.ends_with('\n') {
-            append(&path, "\n")?;
-        }
+        let written = complete_lines(&text).lines().filter_map(parse).map(|(spki, _)| spki).collect();
         Ok(Self { raft, path, written })
     }
 
@@ -100,11 +97,9 @@ pub(crate) fn read(path: &Path) -> Result<Vec<RemovedKey>, Failure> {
     let mut text = String::new();
     let file = File::open(path).map_err(|error| failed(&error))?;
     file.take(FILE_BYTES_MAX).read_to_string(&mut text).map_err(|error| failed(&error))?;
-    let complete_lines_end = text.rfind('\n').map_or(0, |end| end + 1);
     let mut seen = BTreeSet::new();
     let mut keys = Vec::new();
-    let complete_lines = text[..complete_lines_end].lines();
-    for (number, line) in (1..).zip(complete_lines).filter(|(_, line)| !line.is_empty()) {
+    for (number, line) in (1..).zip(complete_lines(&text).lines()).filter(|(_, line)| !line.is_empty()) {
         let Some((spki, identity)) = parse(line) else {
             return Err(Failure::saying(
                 Code::Usage,
@@ -140,8 +135,21 @@ fn parse(line: &str) -> Option<RemovedKey> {
     Some((spki.try_into().ok()?, identity.parse().ok()?))
 }
 
+/// `text` up to and including its last newline.
+fn complete_lines(text: &str) -> &str {
+    &text[..text.rfind('\n').map_or(0, |end| end + 1)]
+}
+
+/// Appends `text`. An incomplete last line, left by a crash or a failed write, is cut off first: it would otherwise become part of a
+/// malformed line, for which [`read`] rejects the whole file.
 fn append(path: &Path, text: &str) -> io::Result<()> {
-    let mut file = OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
+    let mut file = OpenOptions::new().read(true).append(true).create(true).mode(0o600).open(path)?;
+    let mut existing = String::new();
+    file.read_to_string(&mut existing)?;
+    let complete_len = complete_lines(&existing).len();
+    if complete_len < existing.len() {
+        file.set_len(complete_len as u64)?;
+    }
     file.write_all(text.as_bytes())?;
     file.sync_all()
 }
@@ -162,9 +170,11 @@ mod tests {
         append(&path, &render(&[key(2), key(3)])).unwrap();
         append(&path, "0404").unwrap();
         assert_eq!(read(&path).unwrap(), [key(1), key(2), key(3)]);
-        append(&path, "\n").unwrap();
+        append(&path, &render(&[key(4)])).unwrap();
+        assert_eq!(read(&path).unwrap(), [key(1), key(2), key(3), key(4)], "the torn line is cut off");
+        append(&path, "0505\n").unwrap();
         let wrong = read(&path).unwrap_err();
-        assert!(wrong.message().contains("line 5"), "{wrong}");
+        assert!(wrong.message().contains("line 6"), "{wrong}");
         assert_eq!(read(&dir.path().join("none")).unwrap_err().code, Code::Usage);
     }
 }
