@@ -158,6 +158,7 @@ async fn send_and_wait(stream: UnixStream, request: Request) -> io::Result<bool>
     match lines.next_line().await? {
         Some(answer) if answer == "taken" => {}
         Some(answer) => return Err(io::Error::other(answer)),
+        // The agent exited before it could answer, or it refused this user. The caller tells which by waiting for the agent's lock.
         None => return Ok(true),
     }
     // Waits for the agent to exit, in whatever way.

@@ -20,6 +20,10 @@ const CHUNK_BYTES: usize = 256 * 1024;
 /// exported.
 const SECRETS: [&str; 3] = ["ca_key_der", "secret_sha256", "env"];
 
+/// Secret fields that are exported with the text "left out" as their value. The export's `left_out` list does not repeat them, and so
+/// stays as it was in the first release.
+const MASKED: [&str; 4] = ["secret_value", "secret_url", "secret_token", "secret_key"];
+
 /// Fields that hold bytes, which are exported in hexadecimal.
 const BYTES: [&str; 6] = ["ca_cert_der", "spki", "nonce", "payload", "before", "head"];
 
@@ -166,7 +170,7 @@ fn redact(value: Value) -> Value {
 fn redact_field((key, value): (String, Value)) -> Option<(String, Value)> {
     let value = match key.as_str() {
         "env" => variable_names(&value),
-        "secret_value" | "secret_url" | "secret_token" | "secret_key" => "left out".into(),
+        key if MASKED.contains(&key) => "left out".into(),
         key if SECRETS.contains(&key) => return None,
         key if BYTES.contains(&key) => hex(&value).unwrap_or_else(|| redact(value)),
         _ => redact(value),
