@@ -22,8 +22,6 @@ enum State {
     ControlStringEscape(u8),
     /// Inside a control string that is too long to be a query. Its bytes are passed on immediately.
     LongString,
-    /// After an ESC inside such a long string.
-    LongStringEscape,
 }
 
 /// A state machine that filters the output for one terminal.
@@ -107,18 +105,12 @@ impl QueryFilter {
                     self.push_byte(byte, out);
                 }
             },
-            State::LongString => {
-                out.push(byte);
-                match byte {
-                    0x07 | 0x18 | 0x1a => self.state = State::Ground,
-                    0x1b => self.state = State::LongStringEscape,
-                    _ => {}
-                }
-            }
-            State::LongStringEscape => {
-                out.push(byte);
-                self.state = if byte == b'\\' { State::Ground } else { State::LongString };
-            }
+            State::LongString => match byte {
+                0x07 | 0x18 | 0x1a => self.pass(byte, out),
+                // ESC ends the string, whether it begins the terminator or another sequence.
+                0x1b => self.hold(byte, State::Escape, out),
+                _ => out.push(byte),
+            },
         }
     }
 
@@ -126,11 +118,11 @@ impl QueryFilter {
     fn hold(&mut self, byte: u8, state: State, out: &mut Vec<u8>) {
         self.held.push(byte);
         self.state = state;
-        if self.held.len() > SEQUENCE_BYTES_MAX {
-            let is_string = matches!(state, State::ControlString(_) | State::ControlStringEscape(_));
+        // An ESC stays held, because it may begin a query.
+        if self.held.len() > SEQUENCE_BYTES_MAX && byte != 0x1b {
             self.release(out);
-            if is_string {
-                self.state = if byte == 0x1b { State::LongStringEscape } else { State::LongString };
+            if matches!(state, State::ControlString(_)) {
+                self.state = State::LongString;
             }
         }
     }
@@ -292,6 +284,15 @@ mod tests {
     fn a_long_control_string_streams_through() {
         let sixel = format!("\x1bPq{}\x1b\\after", "x".repeat(10_000));
         assert_eq!(filtered(&[sixel.as_bytes()]), sixel.as_bytes());
+    }
+
+    #[test]
+    fn an_escape_ends_a_control_string_of_any_length() {
+        for length in 0..2 * SEQUENCE_BYTES_MAX {
+            let string = format!("\x1b]0;{}\x1b[31m", "x".repeat(length));
+            let text = format!("{string}a\x05\x1b[6nb");
+            assert_eq!(filtered(&[text.as_bytes()]), format!("{string}ab").as_bytes(), "{length}");
+        }
     }
 
     proptest! {
