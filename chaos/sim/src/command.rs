@@ -75,6 +75,9 @@ pub(super) fn range(text: &str) -> Result<(u64, u64), String> {
 pub fn run(arguments: &Arguments) -> anyhow::Result<bool> {
     if let Some(path) = &arguments.replay {
         let trace = Trace::read(path)?;
+        if trace.case.mutant.is_some() {
+            check_build()?;
+        }
         let outcome = play_safely(&trace.case, true);
         if outcome.digest != trace.digest {
             eprintln!(
@@ -170,9 +173,17 @@ fn print_minimised(arguments: &Arguments, seed: u64) -> anyhow::Result<()> {
         Trace { case, digest: outcome.digest }.write(path)?;
         println!("run: stratavore-sim --replay {}", path.display());
     } else {
-        println!("run: stratavore-sim --seed {seed} --minutes {}", arguments.minutes);
+        println!("run: {}", command_line(&whole));
     }
     Ok(())
+}
+
+/// The command that plays `case` again, with none of its faults and acts left out.
+fn command_line(case: &Case) -> String {
+    let mut words = vec![format!("stratavore-sim --seed {} --minutes {}", case.seed, case.minutes)];
+    words.extend(case.only.iter().map(|kind| format!("--fault {}", kind.name())));
+    words.extend(case.mutant.map(|mutant| format!("--mutant {}", mutant.id())));
+    words.join(" ")
 }
 
 /// Prints the event log and the result of one case, and returns whether it passed.
@@ -199,5 +210,14 @@ mod tests {
         assert!(range("a..b").unwrap_err().contains("not a number"));
         assert_eq!(fault("drop"), Ok(FaultKind::Drop));
         assert!(fault("dorp").unwrap_err().contains("there are drop, delay"));
+    }
+
+    #[test]
+    fn the_suggested_command_names_the_faults_and_the_mutant() {
+        let case = Case { only: vec![FaultKind::Drop], mutant: Some(Mutant::HashOrder), ..Case::new(7, 3) };
+        assert_eq!(
+            command_line(&case),
+            "stratavore-sim --seed 7 --minutes 3 --fault drop --mutant hash-order"
+        );
     }
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use super::{Case, FaultKind};
+use super::{Case, FaultKind, Mutant};
 
 /// Incremented whenever the meaning of a seed changes, which makes old files invalid.
 const FORMAT: u64 = 3;
@@ -52,7 +52,12 @@ impl Trace {
         for name in list("only")?.iter().filter_map(Value::as_str) {
             only.push(FaultKind::named(name).ok_or_else(|| foreign(&format!("unknown fault {name:?}")))?);
         }
-        let case = Case { only, without, ..Case::new(seed, number("minutes")?) };
+        // Older files do not have this field.
+        let mutant = value["mutant"]
+            .as_str()
+            .map(|id| Mutant::named(id).ok_or_else(|| foreign(&format!("unknown mutant {id:?}"))))
+            .transpose()?;
+        let case = Case { only, without, mutant, ..Case::new(seed, number("minutes")?) };
         Ok(Self { case, digest: number("digest")? })
     }
 
@@ -68,6 +73,7 @@ impl Trace {
             "minutes": self.case.minutes,
             "only": only,
             "without": self.case.without,
+            "mutant": self.case.mutant.map(Mutant::id),
             "digest": self.digest,
         });
         std::fs::write(path, format!("{value:#}\n")).map_err(|error| TraceError::Io(path.to_owned(), error))
@@ -83,7 +89,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("t.json");
         let (only, without) = (vec![FaultKind::Drop], BTreeSet::from([1, 5]));
-        let case = Case { only, without, ..Case::new(7, 3) };
+        let case = Case { only, without, mutant: Some(Mutant::HashOrder), ..Case::new(7, 3) };
         let trace = Trace { case, digest: u64::MAX };
         trace.write(&path).unwrap();
         assert_eq!(Trace::read(&path).unwrap(), trace);
@@ -95,5 +101,14 @@ mod tests {
         assert!(old.contains("another version") && old.contains("--seed 7"), "{old}");
         std::fs::write(&path, "nonsense").unwrap();
         assert!(Trace::read(&path).unwrap_err().to_string().contains("is not a trace"));
+    }
+
+    #[test]
+    fn a_trace_without_the_mutant_field_is_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("t.json");
+        let old = json!({"format": FORMAT, "seed": 7, "minutes": 3, "only": [], "without": [], "digest": 1});
+        std::fs::write(&path, old.to_string()).unwrap();
+        assert_eq!(Trace::read(&path).unwrap().case, Case::new(7, 3));
     }
 }
