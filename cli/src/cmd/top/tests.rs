@@ -188,3 +188,13 @@ fn an_unconfirmed_launch_is_repeated_unchanged() {
     state.update(Message::Launched(Err(failure)));
     assert_eq!(type_keys(&mut state, "other text\r\r"), [Effect::RepeatLaunch(request)]);
 }
+
+#[test]
+fn the_position_in_a_long_list_is_shown_at_80_columns() {
+    let (mut state, names) = (State::default(), Vec::from_iter((0..10_000).map(|n| format!("r{n}"))));
+    set_runners(&mut state, &Vec::from_iter(names.iter().map(String::as_str)));
+    screen(&mut state, 80, 24);
+    type_keys(&mut state, "G");
+    assert!(screen(&mut state, 80, 24).contains(" 10000/10000"));
+    assert!(screen(&mut state, 82, 24).contains("7 audit  10000/10000"));
+}

@@ -164,9 +164,13 @@ fn title_line(title: &str, right: &str, width: usize) -> Line<'static> {
 
 /// The row of tabs, with the selected row's position on the right. A narrow window shows only the numbers of the other tabs.
 fn tabs(state: &State) -> Line<'static> {
+    // The other tabs lose their titles where those would crowd out the position in the list, such as ` 10000/10000`.
+    let titles_width: usize = Tab::ALL.iter().map(|tab| " 1  ".len() + tab.title().len()).sum();
+    let position_width = format!(" {0}/{0}", state.rows.len()).len();
+    let has_titles = state.size.0 >= titles_width + position_width;
     let mut line = Line::default();
     for (at, tab) in Tab::ALL.into_iter().enumerate() {
-        line.push_span(match (tab == state.tab, state.size.0 >= 76) {
+        line.push_span(match (tab == state.tab, has_titles) {
             (true, _) => Span::styled(format!("[{} {}]", at + 1, tab.title()), Style::new().bold()),
             (false, true) => Span::raw(format!(" {} {} ", at + 1, tab.title())),
             (false, false) => Span::raw(format!(" {} ", at + 1)),
