@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
+use std::num::NonZeroU64;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -84,6 +85,13 @@ impl Position {
         let check = crc32fast::hash(&bytes[4..]);
         bytes[..4].copy_from_slice(&check.to_le_bytes());
         self.file.write_all_at(&bytes, self.offset)
+    }
+
+    /// Asks the kernel to begin writing the slot to disk, and does not wait. It only shortens the `sync` that must follow. On Linux this
+    /// advice starts the write, and leaves the page in the cache because the slot is only a part of it.
+    pub(crate) fn start_writeback(&self) {
+        let length = NonZeroU64::new(SLOT_BYTES as u64);
+        rustix::fs::fadvise(&*self.file, self.offset, length, rustix::fs::Advice::DontNeed).ok();
     }
 
     pub(crate) fn sync(&self) -> io::Result<()> {

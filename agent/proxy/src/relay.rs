@@ -228,10 +228,12 @@ impl Exchange {
         let mut not_before = 0;
         loop {
             let admitted = if self.is_metered { Some(self.admitted(not_before).await?) } else { None };
-            self.check_not_ended()?;
             self.is_held.store(false, Ordering::Relaxed);
             let (response, mut entry) = match admitted {
-                None => (self.request().body(self.body.clone()).send().await?, None),
+                None => {
+                    self.check_not_ended()?;
+                    (self.request().body(self.body.clone()).send().await?, None)
+                }
                 Some(admitted) => match self.send(admitted).await? {
                     Some((response, entry)) => (response, Some(entry)),
                     None => continue,
@@ -279,6 +281,9 @@ impl Exchange {
             let synced = spawn_blocking(move || {
                 let verdict = ticket.admit(until);
                 let position = if let Ok(AdmitDecision::Go(entry)) = &verdict {
+                    // Sending the decision wakes the main thread, which often takes this thread's processor until it has sent the
+                    // request. The disk can work during that time only if it was started before.
+                    entry.position.start_writeback();
                     Some(entry.position.clone())
                 } else {
                     None

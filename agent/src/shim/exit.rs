@@ -117,7 +117,8 @@ fn checksum(body: &[u8]) -> u32 {
 /// # Errors
 /// When the file exists but cannot be read.
 pub fn read(dir: &Path) -> io::Result<Option<Record>> {
-    let mut bytes = Vec::new();
+    // With the full capacity this is one read. The model proxy calls it before each request.
+    let mut bytes = Vec::with_capacity(EXIT_BYTES);
     match File::open(path(dir)) {
         Ok(file) => file.take(EXIT_BYTES as u64).read_to_end(&mut bytes)?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
