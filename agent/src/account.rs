@@ -65,7 +65,7 @@ impl Accounts {
         };
         let AgentSection { uid_min, uid_max, .. } = *config;
         if uid_min < UID_MIN || uid_max < uid_min || uid_max == u32::MAX {
-            let next = format!("set agent.uid_min and agent.uid_max to unused ids from {UID_MIN} on");
+            let next = format!("set agent.uid_min and agent.uid_max to unused ids from {UID_MIN} up");
             return Err(invalid(format!("{uid_min} to {uid_max} is not a valid range of uids"), &next));
         }
         if !config.accounts_dir.is_absolute() || config.accounts_dir.starts_with(data) {

@@ -87,7 +87,7 @@ async fn accept(listener: UnixListener, inputs: mpsc::Sender<Input>, exit: Cance
                 tokio::spawn(serve(stream, inputs.clone(), exit.clone()));
             }
             Err(error) => {
-                warn!(%error, "the control socket cannot accept");
+                warn!(%error, "the control socket cannot accept a connection");
                 tokio::time::sleep(std::time::Duration::from_secs(1)).await;
             }
         }
@@ -101,7 +101,7 @@ async fn serve(stream: UnixStream, inputs: mpsc::Sender<Input>, exit: Cancellati
         .peer_cred()
         .is_ok_and(|peer| peer.uid() == 0 || peer.uid() == rustix::process::geteuid().as_raw());
     if !allowed {
-        return warn!("a request of another user is refused");
+        return warn!("a request from another user is refused");
     }
     let (read, mut write) = stream.into_split();
     let mut line = String::new();
@@ -120,7 +120,7 @@ async fn serve(stream: UnixStream, inputs: mpsc::Sender<Input>, exit: Cancellati
             let _ended = inputs.send(Input::Halt(HaltCause::HostStopped)).await;
         }
         Ok(Request::Shutdown) => {
-            info!("the machine goes down: every runner is stopped");
+            info!("the machine is shutting down; stopping every runner");
             let _ended = inputs.send(Input::Halt(HaltCause::HostShutdown)).await;
         }
         Err(error) => {

@@ -29,7 +29,7 @@ impl failure::Code for Code {
 
     fn cause(self) -> &'static str {
         match self {
-            Self::Usage => "the arguments or the data directory do not fit",
+            Self::Usage => "the arguments or the data directory are not valid",
             Self::Permission => "the token or the key was refused",
             Self::Conflict => "a data directory serves one process, one host and one cluster",
             Self::Unreachable => "no node replied",

@@ -71,7 +71,7 @@ fn directory_failure(dir: &DataDir, error: &std::io::Error) -> Failure {
         Code::Generic,
         what,
         error.to_string(),
-        "name a --data-dir that this user may write, on a disk with room",
+        "name a --data-dir that this user can write to, on a disk with room",
     )
 }
 

@@ -56,7 +56,7 @@ pub(crate) struct Trust {
 }
 
 /// The advice shown for a data directory that cannot be used.
-pub(crate) const JOIN_FIRST: &str = "check --data-dir, or make it one with `stratavore-agent join --data-dir DIR --server HOST:50054 --token-file F`";
+pub(crate) const JOIN_FIRST: &str = "check --data-dir, or join a cluster with `stratavore-agent join --data-dir DIR --server HOST:50054 --token-file F`";
 
 /// Why a file of the data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -65,7 +65,7 @@ pub(crate) enum MembershipError {
     Missing { dir: String },
     #[error("{dir} belongs to a node, not to an agent")]
     OfNode { dir: String },
-    #[error("{path} is not what this agent writes: {source}")]
+    #[error("{path} is not in the expected format: {source}")]
     Malformed { path: String, source: serde_json::Error },
     #[error("cannot use {path}")]
     Io { path: String, source: io::Error },
@@ -146,7 +146,7 @@ impl Trust {
             return Ok(());
         }
         Err(format!(
-            "the node is of another incarnation {} than the one that this host follows: the same backup was restored \
+            "the node belongs to a different incarnation {} from the one this host follows: the same backup was restored \
              twice; stop one of the two, or run `stratavore-agent trust` to change to this one",
             welcome.incarnation
         ))

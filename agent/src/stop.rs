@@ -86,7 +86,7 @@ async fn end_agent(dir: &DataDir, sockets: &Path, request: Request) -> Result<Lo
             // No agent is listening.
             Ok(false) => Instant::now() + RETRY_DELAY,
             Err(error) => {
-                warn!(%error, "the agent cannot be asked");
+                warn!(%error, "the request cannot be sent to the agent");
                 Instant::now() + RETRY_DELAY_AFTER_ERROR
             }
         };
@@ -99,7 +99,7 @@ async fn end_agent(dir: &DataDir, sockets: &Path, request: Request) -> Result<Lo
 
 fn timeout_failure(args: &args::Stop) -> Failure {
     let cause = format!("not done within {}", humantime::format_duration(args.timeout));
-    let next = "run it again with a longer --timeout; what was asked to stop goes on stopping";
+    let next = "run it again with a longer --timeout; the stop continues in the meantime";
     Failure::new(Code::Timeout, "the agent or a runner has not ended yet", cause, next)
 }
 

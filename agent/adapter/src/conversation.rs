@@ -212,7 +212,7 @@ impl Conversation {
             .default_home(env)
             .ok_or_else(|| invalid("HOME is not set. Set it and try again"))?;
         if let Some((file, _)) = self.files.iter().find(|(file, _)| !self.kind.is_transcript(file)) {
-            return Err(invalid(&format!("{file:?} is no path of a transcript. Nothing was written")));
+            return Err(invalid(&format!("{file:?} is not a transcript's path. Nothing was written")));
         }
         if !is_safe_id(&self.own_id) || !self.files.iter().any(|(file, _)| file.contains(&self.own_id)) {
             return Err(invalid(&format!(

@@ -101,7 +101,7 @@ pub(crate) fn write(dir: &Path, path: &str, bytes: &[u8], mode: u32) -> Result<(
     {
         let dir = dir.display();
         return Err(Error::Invalid(format!(
-            "{path:?} leads out of {dir}, so it is not written. Remove the link on its way"
+            "{path:?} leads out of {dir}, so it is not written. Remove the symlink in that path"
         )));
     }
     let folder = target.parent().unwrap_or(dir);

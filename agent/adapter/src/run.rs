@@ -77,7 +77,7 @@ fn run_program(mut start: Start) -> Result<u8> {
         // As a plain command it would do the work of its first prompt once more.
         if host.has_conversation {
             return Err(Error::Invalid(format!(
-                "the conversation cannot go on at this host, try another: {reason}"
+                "the conversation cannot go on here; try another host: {reason}"
             )));
         }
         print_note(&format!("{program} runs as a plain command, whose conversation is not kept: {reason}."));
@@ -172,7 +172,7 @@ fn unsupported_reason(start: &Start, program: &str) -> io::Result<Option<String>
     let (adapter, properties) = (start.kind.adapter(), start.kind.adapter().properties());
     if !adapter.can_manage(&start.command) {
         return Ok(Some(
-            "its arguments begin no new conversation. `stratavore sessions import` imports an existing one"
+            "its arguments do not start a new conversation. `stratavore sessions import` imports an old one"
                 .into(),
         ));
     }
@@ -195,7 +195,7 @@ fn unsupported_reason(start: &Start, program: &str) -> io::Result<Option<String>
         };
     let text = readable::sanitize(&text, 60);
     Ok(Some(format!(
-        "its version {text:?} is {problem}; known are {major}.{minor}.{patch} and later {major}.x. {next}"
+        "its version {text:?} is {problem}; supported: {major}.{minor}.{patch} and later {major}.x. {next}"
     )))
 }
 

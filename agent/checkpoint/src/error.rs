@@ -10,7 +10,7 @@ pub type Result<T> = std::result::Result<T, Error>;
 pub enum Error {
     #[error("checkpoints need the program git, which is not on the PATH; install git 2.39 or newer")]
     NoGit,
-    #[error("{} is in no git repository; go to one, or run `git init` there", path.display())]
+    #[error("{} is not in a git repository; go to one, or run `git init` there", path.display())]
     NoRepository { path: PathBuf },
     #[error("{} is a bare repository and has no files to work on; use a clone of it", path.display())]
     Bare { path: PathBuf },
@@ -20,14 +20,14 @@ pub enum Error {
     File { path: PathBuf, cause: io::Error },
     #[error("`git {command}` failed in {}: {stderr_text}; fix that and try again", path.display())]
     Git { command: String, path: PathBuf, stderr_text: String },
-    #[error("`git {command}` did not end in {}; look for a hung disk, or a pipe in place of a file", path.display())]
+    #[error("`git {command}` timed out in {}; look for a hung disk, or a pipe in place of a file", path.display())]
     Stuck { command: String, path: PathBuf },
     /// After this error, [`crate::Vault::missing`] lists the packs to fetch.
-    #[error("pack {name} of the checkpoint is not on this machine, or came damaged; fetch it again")]
+    #[error("pack {name} of the checkpoint is not on this machine, or arrived damaged; fetch it again")]
     MissingPack { name: String },
     #[error("the checkpoint cannot be used: {why}; use an earlier one")]
     Damaged { why: String },
-    #[error("{} is there already and not empty; choose another directory", path.display())]
+    #[error("{} already exists and is not empty; choose another directory", path.display())]
     Occupied { path: PathBuf },
     #[error("cannot set the branch {branch}: {why}; choose another name for it")]
     Branch { branch: String, why: &'static str },

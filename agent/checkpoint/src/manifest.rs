@@ -72,7 +72,7 @@ impl Manifest {
         for state in &manifest.repositories {
             // These ids become arguments of git, so they must not look like options.
             if !state.reach.tips.iter().chain(&state.reach.shallow).chain(&state.head).all(|id| is_id(id)) {
-                return Err(damaged("its manifest names an object by something that is no hash"));
+                return Err(damaged("its manifest has an object id that is not a hash"));
             }
         }
         Ok(manifest)

@@ -70,7 +70,7 @@ impl TreeWriter {
                 Ok(()) => self.made.push(step.into()),
                 Err(_) if full.symlink_metadata().is_ok_and(|found| found.is_dir()) => {}
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-                    return Err(io::Error::other("a link or file stands where a directory must")).at(&full);
+                    return Err(io::Error::other("a link or file is in the way of a directory")).at(&full);
                 }
                 Err(error) => return Err(error).at(&full),
             }

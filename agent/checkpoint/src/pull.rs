@@ -168,7 +168,7 @@ impl Pull<'_> {
         let inside = dir.canonicalize().is_ok_and(|real| real == dir);
         let Some(inner) = inside.then(|| Repository::at(&dir)).transpose()?.flatten() else {
             let name = printable(prefix, 80);
-            notes.push(format!("The submodule {name} is not checked out here; to get work in it, check it out and pull again."));
+            notes.push(format!("The submodule {name} is not checked out here; to fetch its changes, check it out and pull again."));
             return Ok(state.head.as_ref().unwrap_or(&link.id).clone());
         };
         let commit = self.commit(&inner, prefix, notes)?;

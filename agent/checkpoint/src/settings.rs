@@ -40,7 +40,7 @@ impl Settings {
         let path = tree.join(NAME);
         match path.metadata() {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Self::default()),
-            Ok(found) if !found.is_file() => Err("it is no plain file".to_owned()),
+            Ok(found) if !found.is_file() => Err("it is not a regular file".to_owned()),
             Ok(found) if found.len() > 1 << 20 => Err("it is larger than 1 MiB".to_owned()),
             _ => std::fs::read(&path).map_err(|error| error.to_string()).and_then(|bytes| parse(&bytes)),
         }
@@ -63,7 +63,7 @@ fn parse(bytes: &[u8]) -> std::result::Result<Settings, String> {
             || name.split('/').any(|part| part == "..")
     };
     match carry.iter().find(leaves) {
-        Some(name) => Err(format!("{name:?} under carry is no relative path inside the tree")),
+        Some(name) => Err(format!("{name:?} under carry is not a relative path inside the tree")),
         None => Ok(Settings { carry, setup: section.setup.filter(|setup| !setup.trim().is_empty()) }),
     }
 }

@@ -173,7 +173,7 @@ impl State {
         if !self.symbolic.contains_key(&b"HEAD"[..]) {
             write(b"HEAD", &list(&self.head, b'\n'))?;
         }
-        let refused = || damaged("it has a file for .git that no checkpoint takes");
+        let refused = || damaged("it has a file under .git that checkpoints never include");
         for (name, target) in &self.symbolic {
             if name.0 != b"HEAD" && !name.0.starts_with(b"refs/") {
                 return Err(refused());

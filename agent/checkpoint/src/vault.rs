@@ -105,7 +105,7 @@ impl Vault {
             checkpoint.packs.iter().map(|pack| &pack.name).chain([&checkpoint.commit, &checkpoint.tree]);
         let within = checkpoint.line.within.iter().flat_map(|within| &within.head);
         if !names.chain(within).chain(checkpoint.line.anchors.iter().flatten()).all(|name| is_id(name)) {
-            return Err(damaged("one of its names is no hash"));
+            return Err(damaged("one of its ids is not a hash"));
         }
         Store::open(&self.dir, Format::of(&checkpoint.commit))
     }
@@ -233,7 +233,7 @@ fn ready(store: &Store, checkpoint: &Checkpoint, need: Need) -> Result<Manifest>
 
 pub(crate) fn changes(store: &Store, from: &str, to: &str) -> Result<Vec<Change>> {
     if !is_id(from) {
-        return Err(damaged("one of its names is no hash"));
+        return Err(damaged("one of its ids is not a hash"));
     }
     let output = store.git("diff-tree -r -z --name-status --no-renames").args([from, to]).run()?;
     let change = |(letter, name): (&[u8], &[u8])| {

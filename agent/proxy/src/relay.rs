@@ -88,7 +88,7 @@ pub(crate) async fn answer(proxy: Arc<Proxy>, request: Request<Incoming>) -> Htt
         return refusal(StatusCode::UPGRADE_REQUIRED, "the model proxy speaks plain HTTP only");
     }
     let Some(body) = read_body(body).await else {
-        return refusal(StatusCode::PAYLOAD_TOO_LARGE, "the request is incomplete, or has more than 64 MiB");
+        return refusal(StatusCode::PAYLOAD_TOO_LARGE, "the request is incomplete, or larger than 64 MiB");
     };
     // No single status makes all programs give up immediately.
     let status = if provider == Provider::ANTHROPIC.name {
@@ -104,7 +104,7 @@ pub(crate) async fn answer(proxy: Arc<Proxy>, request: Request<Incoming>) -> Htt
     let Some(has_key) = upstream::authorize(&mut headers, &runner.route, endpoint) else {
         return refusal(
             status,
-            "the key is of another session or provider, or is not one line; restart the session",
+            "the key belongs to another session or provider, or is not one line; restart the session",
         );
     };
     let client = match proxy.client(&endpoint.network) {

@@ -66,7 +66,7 @@ pub fn ensure(dir: &Dir, may_move: bool) -> io::Result<u16> {
 pub fn main(is_over: IsOver) -> ExitCode {
     if rustix::net::sockopt::socket_acceptconn(io::stdin()) != Ok(true) {
         eprintln!(
-            "error: the model proxy is not started by hand\ncause: the agent gives it its socket\nnext: stratavore-agent run"
+            "error: the model proxy cannot be started by hand\ncause: the agent gives it its socket\nnext: stratavore-agent run"
         );
         return ExitCode::from(2);
     }

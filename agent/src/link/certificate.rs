@@ -76,11 +76,11 @@ pub(super) fn follow_ca(dir: &DataDir, current: &Credentials, ca_der: &[u8]) -> 
     let updated = current.trusting(ca_der);
     match updated.and_then(|updated| updated.save(&dir.pki(), "host").map(|()| updated)) {
         Ok(updated) => {
-            info!("the cluster has another CA, which this host trusts from now on");
+            info!("the cluster has a new CA, which this host trusts from now on");
             Some(updated)
         }
         Err(error) => {
-            warn!(%error, "the cluster's new CA cannot be kept; the former one is used until the next connection");
+            warn!(%error, "the cluster's new CA cannot be saved; the old one is used until the next connection");
             None
         }
     }

@@ -103,7 +103,7 @@ pub(super) enum DialError {
     NotFollowed(String),
     #[error("ignored while nodes of the current incarnation may still be up: {0}")]
     LaterIncarnation(String),
-    #[error("the agent cannot make its hello now")]
+    #[error("the agent cannot prepare its hello message yet")]
     NoHello,
 }
 
@@ -168,8 +168,8 @@ impl Dialer {
         }
         if found.is_none() && findings.key_unknown {
             warn!(
-                "no node that answers knows this host. If that stays so, the cluster was restored from a backup that is older \
-                 than this host. Runners go on; stop this agent, run `stratavore-agent join --again` with a new token, and \
+                "no node that answers knows this host. If this persists, the cluster was restored from a backup that is older \
+                 than this host. Runners keep running; stop this agent, run `stratavore-agent join --again` with a new token, and \
                  start it again"
             );
         }
@@ -367,7 +367,7 @@ async fn exchange_hello(
         Some(FromNode::Removed(_)) => Err(DialError::Refused(Refusal::Revoked)),
         _ => Err(DialError::ByNode {
             code: "protocol".into(),
-            message: "the first answer is no welcome".into(),
+            message: "the first answer is not a welcome message".into(),
         }),
     }
 }

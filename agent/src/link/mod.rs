@@ -138,7 +138,7 @@ impl Link {
             None => {
                 if self.parts.trust.nodes.is_empty() {
                     error!(
-                        "no node is known that serves agents; join again with a new token and another --data-dir"
+                        "no known node serves agents; join again with a new token and another --data-dir"
                     );
                 }
                 let order = choose::order(&self.parts.trust.nodes, self.avoid);
@@ -278,7 +278,7 @@ impl Link {
             self.backoff.reset();
         }
         let End::Broken(reason) = end else { return Err(Revoked) };
-        warn!(node = link.node, reason, "the link is lost; runners go on");
+        warn!(node = link.node, reason, "the link is lost; runners keep running");
         if self.failover.is_none() {
             // Back off even if another node is available: a node that closes many links closes them all at once.
             tokio::time::sleep(self.backoff.next()).await;

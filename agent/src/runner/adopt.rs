@@ -65,7 +65,7 @@ pub enum AdoptError {
     InTransition,
     /// The data directory is a copy, and the shim belongs to the agent of the original. Nothing is changed.
     #[error(
-        "the shim of this epoch (pid {pid}) belongs to another agent that runs: this directory is a copy"
+        "the shim of this epoch (pid {pid}) belongs to another running agent: this directory is a copy"
     )]
     Copied { pid: i32 },
 }

@@ -186,7 +186,7 @@ impl Client {
         if self.requests.is_closed() {
             return Err(ClientError::Gone);
         }
-        let message = "its sockets were removed; it lives, and `screen`, `send` and `logs` work";
+        let message = "its sockets were removed; it still runs, and `screen`, `send` and `logs` work";
         Err(ClientError::Refused { code: "unreachable".into(), message: message.into() })
     }
 
@@ -322,7 +322,7 @@ pub(super) fn take_frame(buffer: &mut BytesMut) -> Result<Option<Reply>, ClientE
 
 fn input_message(data: Vec<u8>, steal: bool, viewer: &str) -> Result<wire::Type, ClientError> {
     if data.len() > wire::CHUNK_BYTES_MAX {
-        let message = format!("{} bytes at once, at most {} are taken", data.len(), wire::CHUNK_BYTES_MAX);
+        let message = format!("{} bytes sent at once; the limit is {}", data.len(), wire::CHUNK_BYTES_MAX);
         return Err(ClientError::Refused { code: "bad_argument".into(), message });
     }
     Ok(wire::Type { data, steal, viewer: viewer.chars().take(32).collect() })

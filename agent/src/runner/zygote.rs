@@ -110,10 +110,10 @@ impl Zygote {
             match tokio::time::timeout(SERVICE_TIMEOUT, self.start_service(service)).await {
                 Ok(Ok(running)) => return Ok(running),
                 Ok(Err(error)) => {
-                    warn!(%error, socket = %service.socket.display(), "systemd starts no service for runners; they run without limits");
+                    warn!(%error, socket = %service.socket.display(), "systemd did not start the service for runners; they run without limits");
                 }
                 Err(_) => {
-                    warn!("systemd does not start the service for runners in time; they run without limits")
+                    warn!("systemd did not start the service for runners in time; they run without limits")
                 }
             }
         }

@@ -312,7 +312,7 @@ impl SessionRun {
         }
         if locked(&self.view).busy == Some(true) {
             return Err(Error::Failed(
-                "the agent is in the middle of a turn: wait for its end, or interrupt it".into(),
+                "the agent is in the middle of a turn: wait for it to end, or interrupt it".into(),
             ));
         }
         let _guard = self.checkpoint_lock.lock().await;

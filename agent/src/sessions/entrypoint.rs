@@ -67,7 +67,7 @@ fn bypass_proxy_if_needed(plan: RunPlan, path: &Path) -> Result<RunPlan, String>
     let Some(env) = super::proxy::bypass(&plan) else { return Ok(plan) };
     print_to_stderr(
         "stratavore: the program's settings name their own endpoint or network, so it gets no API key and its usage is \
-         estimated; for a key, set those variables with `stratavore secrets set`, too\n",
+         estimated; for a key, also set the URL or proxy variables with `stratavore secrets set`\n",
     );
     Err(Command::new(OWN_PROGRAM)
         .arg(SESSION)

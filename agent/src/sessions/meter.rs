@@ -115,7 +115,7 @@ pub(super) async fn run(sessions: Arc<Sessions>) {
         flushes.append(&mut locked(&meter.flushes));
         let outcome = report_once(&sessions).await;
         match &outcome {
-            Err(Error::Transient(why)) => debug!(why, "usage is reported later"),
+            Err(Error::Transient(why)) => debug!(why, "usage will be reported later"),
             Err(error) => warn!(%error, "usage cannot be reported, so budgets may not hold on this host"),
             Ok(_) => {}
         }
@@ -165,7 +165,7 @@ async fn report_once(sessions: &Arc<Sessions>) -> Result<bool, Error> {
 fn batches(sessions: &Sessions) -> Vec<(Vec<String>, UsageReports)> {
     let (dir, mut reporters) = (&sessions.meter.dir, locked(&sessions.meter.reporters));
     if let Err(error) = proxy::ensure_running(dir) {
-        warn!(%error, "the model proxy cannot be started at its port; restart this host's sessions if that lasts");
+        warn!(%error, "the model proxy cannot be started on its port; restart this host's sessions if this persists");
     }
     let mut previous_reporters = std::mem::take(&mut *reporters);
     let (mut batches, mut bytes) = (Vec::new(), BATCH_BYTES);

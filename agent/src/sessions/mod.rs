@@ -172,7 +172,7 @@ impl Sessions {
         }
         let (accounts, person) = (self.accounts.clone(), person.to_owned());
         let failed =
-            |error| Error::Failed(format!("its person cannot have an account on this host: {error}"));
+            |error| Error::Failed(format!("its owner's account cannot be set up on this host: {error}"));
         blocking(move || accounts.ensure_account(&person).map(Some).map_err(failed)).await
     }
 
@@ -249,7 +249,7 @@ impl Sessions {
             .map(|step| PORTS_FROM + (first_block + step) % PORT_BLOCKS * PORTS_EACH)
             .find(is_free);
         let port =
-            port.ok_or_else(|| Error::Failed(format!("no ten ports from {PORTS_FROM} on are free")))?;
+            port.ok_or_else(|| Error::Failed(format!("no block of ten ports is free from {PORTS_FROM} up")))?;
         ports.insert(key.to_string(), port);
         Ok((port, true))
     }
@@ -262,7 +262,7 @@ impl Sessions {
         tokio::select! {
             biased;
             () = self.session_runs.wait() => {}
-            _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, link.closed()) => warn!("the ends of some sessions are stored at the next start"),
+            _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, link.closed()) => warn!("some sessions will finish storing at the next start"),
         }
     }
 

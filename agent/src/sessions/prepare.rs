@@ -52,7 +52,7 @@ pub(super) async fn prepare(
     let mut preparation = Preparation { sessions, session_dir, gateway, plan, records: Vec::new() };
     let journal = preparation.fetch_conversation().await?;
     if preparation.plan.after_lack_of_memory {
-        preparation.note("it was stopped because its host ran short of memory, and goes on now".into());
+        preparation.note("it was stopped because its host ran short of memory, and is now resuming".into());
     }
     let is_same_tree = Box::pin(preparation.prepare_tree(&journal)).await?;
     preparation.install_user_files().await?;
@@ -267,7 +267,7 @@ impl Preparation<'_> {
             );
             let (turn, turns) = (mark.turn, journal.turns);
             self.note(format!(
-                "its last host did not store the end: the files are those of {when}, after {turn} of {turns} turns; later changes are missing"
+                "its last host did not store its final state: the files date from {when}, after {turn} of {turns} turns; later changes are missing"
             ));
         }
     }
@@ -281,7 +281,7 @@ impl Preparation<'_> {
                 .pop();
             let (dir, owner) = (self.session_dir.agent(), self.session_dir.owner.clone());
             if let Err(error) = blocking(move || owner.install_home(content.unwrap_or_default(), dir)).await {
-                self.note(format!("it goes on without your own settings: {error}"));
+                self.note(format!("it continues without your own settings: {error}"));
             }
         }
         if self.plan.start.kind == Kind::Command {

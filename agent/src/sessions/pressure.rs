@@ -112,7 +112,7 @@ fn park(
     let next = || running.iter().find(|(_, key, _)| !stopping.contains_key(key));
     let Some((_, key, client)) = ending.or_else(next).filter(|_| force || ending.is_none()) else { return };
     stopping.entry(key.clone()).or_insert_with(|| {
-        warn!(runner = %key, available_mib = available >> 20, "memory runs short, so this session is parked");
+        warn!(runner = %key, available_mib = available >> 20, "memory is low, so this session is parked");
         Instant::now()
     });
     let client = client.clone();

@@ -70,7 +70,7 @@ impl Programs {
                 if version.is_none() {
                     warn!(
                         program = name,
-                        "--version names no version; launches that require one will pass this host over"
+                        "--version printed no version; launches that require one will skip this host"
                     );
                 }
                 self.versions.insert(name.clone(), (file, version));

@@ -93,7 +93,7 @@ pub(super) async fn manage(sessions: Arc<Sessions>, session_dir: SessionDir, pla
     while let Some(plan) = super::session_dir::read(&session_dir.plan(plan.epoch))
         && let Err(error) = Box::pin(prepare_and_follow(&sessions, &session_dir, plan)).await
     {
-        warn!(session = session_dir.session, %error, "the session cannot be followed; this is tried again");
+        warn!(session = session_dir.session, %error, "the session cannot be followed; retrying");
         tokio::time::sleep(RETRY_DELAY).await;
     }
     locked(&sessions.ranks).remove(&runner);

@@ -138,7 +138,7 @@ impl Sessions {
                 Ok(())
             };
             if let Err(error) = done {
-                warn!(session = session_dir.session, %error, "a resting session is not stored whole, so its files stay");
+                warn!(session = session_dir.session, %error, "a resting session is not fully stored, so its files stay");
             }
         }
     }

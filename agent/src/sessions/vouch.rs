@@ -185,7 +185,7 @@ async fn relay(sessions: &Sessions, runner: Option<RunnerKey>, request: Request<
     };
     let path = request.uri().path().chars().take(PATH_BYTES_MAX).collect();
     let Some(request) = first_message(request.into_body()).await else {
-        return refusal(INVALID_ARGUMENT, "the request is not a gRPC message, or has over 1 MiB");
+        return refusal(INVALID_ARGUMENT, "the request is not a gRPC message, or is over 1 MiB");
     };
     let call =
         RunnerCall { runner: runner.runner().into(), epoch: Some(runner.epoch().into()), path, request };

@@ -168,7 +168,7 @@ pub(super) async fn relay_reports(context: Arc<Context>, key: RunnerKey, client:
             break;
         }
     }
-    warn!(runner = %key, "the shim no longer answers; its directory is read");
+    warn!(runner = %key, "the shim no longer answers; reading its directory instead");
     context.registry.remove(&key);
     Box::pin(readopt(context, key)).await;
 }

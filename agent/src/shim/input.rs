@@ -144,7 +144,7 @@ impl Shim {
             return Err(("driver_taken", format!("{} drives this runner", self.driver_name())));
         }
         if self.program.pending_input() + data.len() > 2 * INPUT_MAX {
-            return Err(("input_full", "the program does not read its input".into()));
+            return Err(("input_full", "the program is not reading its input".into()));
         }
         if !self.program.type_in(data) {
             return Err(("input_closed", "the program's input is closed".into()));

@@ -406,7 +406,7 @@ fn exec_result(report: OwnedFd, order: &Order, child_pid: Pid) -> Result<(), Sta
         StartStep::Workdir => diagnosed(diagnosis::workdir(order, &error)),
         StartStep::Program => diagnosed(diagnosis::program(order, &error)),
         StartStep::Account => {
-            StartFailure::new("start_failed", format!("cannot change to its person's account: {error}"))
+            StartFailure::new("start_failed", format!("cannot switch to its owner's account: {error}"))
         }
         StartStep::Terminal => StartFailure::new("start_failed", format!("terminal: {error}")),
         StartStep::Namespace => StartFailure {

@@ -50,7 +50,7 @@ impl Shim {
             kind::REAP => self.on_dismiss(index),
             kind::LEASE => self.decode_then(index, body, Self::set_lease),
             unknown => self.clients[index]
-                .refuse("unknown_request", &format!("this shim knows no request {unknown}")),
+                .refuse("unknown_request", &format!("this shim does not know request {unknown}")),
         }
     }
 

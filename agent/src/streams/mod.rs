@@ -75,8 +75,8 @@ async fn serve(send: SendStream, recv: RecvStream, sessions: &Arc<Sessions>, ope
     let request = match header {
         Ok(Ok(Some(header))) => header.request,
         Ok(Ok(None)) => return,
-        Ok(Err(error)) => return warn!(%error, "a stream of the gateway has no usable header"),
-        Err(_) => return warn!("a stream of the gateway sent no header in time"),
+        Ok(Err(error)) => return warn!(%error, "a stream from the gateway has no usable header"),
+        Err(_) => return warn!("a stream from the gateway sent no header in time"),
     };
     let mut writer = Writer::new(send);
     let limit = limit(request.as_ref());
@@ -95,7 +95,7 @@ async fn serve(send: SendStream, recv: RecvStream, sessions: &Arc<Sessions>, ope
         Some(Request::ProjectFile(stream)) => project_file::serve(stream, &mut writer, sessions).await,
         Some(Request::Question(stream)) => match sessions.inbox.full_text(&stream.id) {
             Some(full_text) => writer.write(Reply::Question(full_text)).await,
-            None => Err(StreamFailure::refused("session", "its host does not have the question at present")),
+            None => Err(StreamFailure::refused("session", "its host cannot find the question right now")),
         },
         None => Err(StreamFailure::refused("internal", "this agent does not know that kind of stream")),
     };

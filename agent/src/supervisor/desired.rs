@@ -34,7 +34,7 @@ pub(super) fn on_desired(core: &mut Core, desired: v1::Desired, out: &mut Effect
         return;
     };
     if index.incarnation < core.seen.incarnation {
-        warn!(%index, seen = %core.seen, "a desired set of an older incarnation is refused");
+        warn!(%index, seen = %core.seen, "a desired set from an older incarnation is refused");
         return;
     }
     if core.halt.is_some() {

@@ -77,7 +77,7 @@ impl Core {
     pub fn check_welcome(&self, welcome: &v1::Welcome) -> Result<(), String> {
         if welcome.incarnation < self.seen.incarnation {
             return Err(format!(
-                "the node is of incarnation {}, this host has seen {}: an older state of the cluster is not followed",
+                "the node is at incarnation {}, this host has seen {}: an older state of the cluster is not followed",
                 welcome.incarnation, self.seen.incarnation
             ));
         }

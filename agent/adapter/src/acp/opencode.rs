@@ -193,7 +193,7 @@ impl Dialogue for OpenCode {
         }
         // The messages are copied before the line that ends the turn, because that line triggers a checkpoint of the session.
         let mut effects = self.copy_new_messages(false).unwrap_or_else(|error| {
-            say("note", &format!("OpenCode did not hand out this turn: {error}. A resume lacks it until another turn has ended."))
+            say("note", &format!("OpenCode did not export this turn: {error}. Until another turn ends, a resume will omit it."))
         });
         let result = json!({"stopReason": line["result"]["stopReason"]});
         effects

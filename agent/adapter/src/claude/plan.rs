@@ -103,7 +103,7 @@ fn configure(
         json::parse(argument.as_bytes()).or_else(|| json::parse(&(host.read)(Path::new(&argument))?));
     let mut settings = settings.ok_or_else(|| {
         Error::Invalid(
-            "--settings is neither a JSON object nor a file with one on this host. Name a file of the tree"
+            "--settings is neither a JSON object nor a file with one on this host. Name a file in the tree"
                 .into(),
         )
     })?;

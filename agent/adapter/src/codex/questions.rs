@@ -73,7 +73,7 @@ pub(crate) fn ask_in_background(request: &Value, dir: &Path, codex: &OsStr) -> O
                     posted.finish(&Receipt::Taken);
                 } else {
                     let text =
-                        format!("{}\n`codex queue` has failed, so Codex lacks the answer.", question.text);
+                        format!("{}\n`codex queue` failed, so Codex did not get the answer.", question.text);
                     let question = Question::at_terminal(&text);
                     pending.extend(asker.post(&question, None).ok().map(|posted| (posted, question)));
                 }

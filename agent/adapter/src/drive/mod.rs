@@ -224,7 +224,7 @@ impl Driver<'_> {
             }
             Ok(ChatCommand::Cancel) => {}
             Err(_) => {
-                print(self.start, TranscriptEntry::note("A message has arrived incomplete, and is dropped."))
+                print(self.start, TranscriptEntry::note("A message arrived incomplete and was dropped."))
             }
         }
     }
@@ -317,7 +317,7 @@ impl Driver<'_> {
                     if let Err(error) = files::append(&self.start.dir.join(file), &line) {
                         print(
                             self.start,
-                            TranscriptEntry::note(&format!("The transcript lacks a line: {error}.")),
+                            TranscriptEntry::note(&format!("Cannot add a line to the transcript: {error}.")),
                         );
                     }
                 }

@@ -49,7 +49,7 @@ fn check_path(path: &str) -> Result<()> {
         return Ok(());
     }
     Err(Error::Invalid(format!(
-        "{path:?} is no place for personal settings. Launch with the cluster's version of stratavore"
+        "{path:?} is not a personal settings path. Launch with the cluster's version of stratavore"
     )))
 }
 

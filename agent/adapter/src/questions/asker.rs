@@ -39,7 +39,7 @@ impl Asker {
     pub(crate) fn open(dir: &Path) -> Result<Asker> {
         let mut random = [0; 8];
         getrandom::fill(&mut random)
-            .map_err(|why| Error::Invalid(format!("there is no randomness: {why}")))?;
+            .map_err(|why| Error::Invalid(format!("cannot get random bytes: {why}")))?;
         let name = data_encoding::HEXLOWER.encode(&random);
         Ok(Asker { dir: dir.into(), wakeup: wakeup::listen(&name), name, posted: 0 })
     }
