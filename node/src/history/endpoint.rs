@@ -19,7 +19,7 @@ pub(crate) fn check_host(section: &str, host: &str) -> Result<(), HistoryError> 
     // A stalled error is one that only a person can resolve.
     Err(HistoryError::stalled(
         format!("{section}.host holds more than a host name or an address"),
-        format!("write the host alone there, and the rest into {section}.port, .user and .password"),
+        format!("put only the host there, and the rest in {section}.port, .user and .password"),
     ))
 }
 

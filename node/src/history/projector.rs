@@ -270,7 +270,7 @@ impl Projector {
         let write = Write { seed, gap, ..attempt.transaction(cursor, batch) };
         Box::pin(self.write(attempt, &write)).await?;
         let what = if has_gap { "with a gap" } else { "without a gap" };
-        tracing::info!(upto = %write.upto, "history in Postgres begins or is seeded again, {what}");
+        tracing::info!(upto = %write.upto, "history in Postgres was started or reseeded {what}");
         Ok(())
     }
 

@@ -45,7 +45,7 @@ impl Reader {
         match self.raft.events_after(after, BATCH) {
             Ok(events) => Ok(events),
             Err(EventError::Trimmed { oldest }) => Err(HistoryError::new(
-                format!("the event log begins with {oldest}"),
+                format!("events before {oldest} were deleted from the event log"),
                 "the cursor is read again",
             )),
             Err(error) => Err(unreadable(&error)),

@@ -51,7 +51,7 @@ impl History {
                     ),
                     PublishOutcome::Refused => (
                         format!("queue {queue:?} refuses event {}, most likely because it is full", event.id),
-                        format!("make room, then go on with --after {}", event.id.previous()),
+                        format!("make room, then resume with --after {}", event.id.previous()),
                     ),
                 };
                 return Err(HistoryError::new(what, next));

@@ -58,7 +58,7 @@ pub(crate) async fn version(database: &mut Database, settings: &Postgresql) -> R
     if !matches!(encoding.as_str(), "UTF8" | "SQL_ASCII") {
         return Err(HistoryError::stalled(
             format!(
-                "database {} has the encoding {encoding}, which cannot hold every text",
+                "database {} has the encoding {encoding}, which cannot store all characters",
                 settings.database
             ),
             "use one made with `createdb -E UTF8 -T template0`; pg_dump carries existing tables over",
@@ -85,7 +85,7 @@ fn applied_version(rows: &[PgRow]) -> Result<i64, Fault> {
         };
         if row.try_get::<Vec<u8>, _>(1)? != Sha384::digest(text).to_vec() {
             return Err(HistoryError::stalled(
-                format!("migration {version} in the database is not the one of this program"),
+                format!("migration {version} in the database differs from this program's"),
                 "use the database that this cluster made, or an empty one",
             )
             .into());
@@ -102,7 +102,7 @@ pub(crate) async fn check_ddl_rights(database: &mut Database, settings: &Postgre
     if let Some(owner) = rights.try_get::<Option<String>, _>(1)? {
         let user = &settings.user;
         return Err(HistoryError::stalled(
-            format!("role {owner:?} owns the table events, so user {user:?} cannot add the next month to it"),
+            format!("role {owner:?} owns the table events, so user {user:?} cannot add monthly partitions"),
             format!("give the tables, the view and the function to that user: ALTER TABLE events OWNER TO {user:?}, and so on"),
         ).into());
     }

@@ -85,12 +85,12 @@ async fn record_host(raft: &Handle, node: NodeId, host: HostId, spki: SpkiHash) 
     match raft.propose(entry).await {
         Ok(applied) => {
             if matches!(applied.reply, Reply::Host(_)) {
-                tracing::warn!(%host, "this host joined after the state that was restored: it is refused, and runners that may be on it are not placed elsewhere");
+                tracing::warn!(%host, "this host joined after the restored backup was taken: it is refused, and runners that may be on it are not placed elsewhere");
             }
             true
         }
         Err(error) => {
-            tracing::info!(%host, %error, "a host that joined after the restored state could not be recorded yet");
+            tracing::info!(%host, %error, "a host that joined after the restored backup could not be recorded yet");
             false
         }
     }

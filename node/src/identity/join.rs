@@ -115,7 +115,7 @@ impl Join {
         if request.names_ca || !self.raft.read(has_changed_ca) {
             return Ok(());
         }
-        let message = "this program is too old to join: it can only use the cluster's first CA, and there is another one since \
+        let message = "this program is too old to join: it can only use the cluster's first CA, which was replaced after \
                        a node was removed";
         let next = "install the version that the nodes run, and join with the same token";
         Err(Rejected::new(Code::VersionTooOld, message, next))

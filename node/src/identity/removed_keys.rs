@@ -103,7 +103,7 @@ pub(crate) fn read(path: &Path) -> Result<Vec<RemovedKey>, Failure> {
         let Some((spki, identity)) = parse(line) else {
             return Err(Failure::saying(
                 Code::Usage,
-                format!("{} is no list of removed keys: line {number} is not `KEY IDENTITY`", path.display()),
+                format!("{} is not a removed-keys file: line {number} is not `KEY IDENTITY`", path.display()),
                 format!("name the `{FILE}` file of a node of the old cluster, or leave --removed-keys out"),
             ));
         };

@@ -52,7 +52,7 @@ async fn rotate_ca(term: &Term, lost_at: u64) {
     match term.propose(Command::ChangeCa(ChangeCa { lost_at, ca_cert_der, ca_key_der })).await {
         Ok(applied) => match applied.reply.into_result() {
             Ok(_) => {
-                tracing::info!("the cluster has another CA: a removed node has the key of the one before")
+                tracing::info!("the cluster's CA was replaced, because a removed node has the old CA's key")
             }
             Err(refused) => tracing::info!(%refused, "the cluster's CA stays for now"),
         },

@@ -107,7 +107,7 @@ pub(crate) fn fenced_refusal(state: &State, host: HostId) -> v1::Refused {
     };
     v1::Refused {
         code: "fenced".to_owned(),
-        message: "the host epoch has ended: end what a fence covers, then connect again".to_owned(),
+        message: "the host epoch has ended: stop the fenced runners, then connect again".to_owned(),
         covered: covered.into_iter().map(to_message).collect(),
     }
 }

@@ -200,7 +200,7 @@ impl Placement {
                 if more && !placed.is_empty() { NextRound::AtOnce } else { NextRound::ON_NEXT_CHANGE }
             }
             Ok(other) => {
-                tracing::warn!(reply = ?other, "placement was not taken");
+                tracing::warn!(reply = ?other, "placement was not accepted");
                 NextRound::OnChange { delay: DELAY_MAX }
             }
             Err(error) => {

@@ -46,7 +46,7 @@ async fn apply_configured(term: &Term, quotas: &Quotas) -> bool {
     let commands = budget.into_iter().chain([Command::SetResourceQuotas(set_quotas)]).collect();
     let Ok(replies) = term.propose_all(commands).await else { return false };
     if let Some(error) = replies.iter().find_map(Reply::rejected) {
-        tracing::warn!(%error, "the quotas of the configuration are refused");
+        tracing::warn!(%error, "the configured quotas were refused");
     }
     replies.last().is_some_and(|reply| reply.rejected().is_none())
 }

@@ -26,7 +26,7 @@ pub(crate) async fn run(term: Term, files: ProjectFiles, stop: CancellationToken
             let file_reads = commands.into_iter().map(|command| Box::pin(with_project_file(&files, command)));
             for command in futures::future::join_all(file_reads).await {
                 if let Err(error) = term.propose(command).await {
-                    tracing::info!(%error, "what is due was not committed, and is proposed again");
+                    tracing::info!(%error, "a scheduled action was not committed; retrying");
                     break;
                 }
             }

@@ -127,7 +127,7 @@ impl Handshaker {
     /// Makes the checks that need no Raft proposal.
     fn check(&self, host: HostId, hello: &v1::Hello) -> Result<(), Refusal> {
         if hello.host_id != host.as_str() {
-            return Err(Refusal::with_code("identity", "the hello names another host than the certificate"));
+            return Err(Refusal::with_code("identity", "the hello and the certificate name different hosts"));
         }
         if hello.protocol_min > AGENT_PROTOCOL_MAX || hello.protocol_max < AGENT_PROTOCOL_MIN {
             return Err(Refusal::with_code("protocol", protocol_message(hello)));
@@ -202,7 +202,7 @@ fn protocol_message(hello: &v1::Hello) -> String {
 fn not_committed(error: &ProposeError) -> Refusal {
     match error {
         ProposeError::TooLarge { .. } => {
-            Refusal::with_code("protocol", "the hello lists more than one entry can hold")
+            Refusal::with_code("protocol", "the hello is too large for one Raft log entry")
         }
         ProposeError::NotLeader { .. }
         | ProposeError::Unknown(_)

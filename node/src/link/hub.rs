@@ -90,7 +90,7 @@ impl LinkHandle {
     pub(crate) fn send(&self, message: node_message::Message) {
         let message = Box::new(NodeMessage { message: Some(message) });
         if let Err(mpsc::error::TrySendError::Full(_)) = self.inner.outgoing.try_send(message) {
-            tracing::warn!(host = %self.inner.host, "agent does not read, its connection is cut");
+            tracing::warn!(host = %self.inner.host, "agent reads too slowly; closing its connection");
             self.close(CloseReason::TooSlow);
         }
     }

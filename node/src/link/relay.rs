@@ -31,7 +31,7 @@ pub(crate) enum RelayError {
     #[error("the host did not answer within {} s", OPEN_TIMEOUT.as_secs())]
     TimedOut,
     /// The agent sent an unexpected reply.
-    #[error("the host answered with a frame that does not belong here")]
+    #[error("the host answered with an unexpected frame")]
     UnexpectedReply,
 }
 

@@ -78,7 +78,7 @@ fn enlarge_buffers(socket: &UdpSocket) {
     if bytes < UDP_BUFFER_BYTES {
         tracing::warn!(
             "the UDP receive buffer has {} KiB, so thousands of agents that connect at once will be slow; \
-         for so many: sysctl net.core.rmem_max={UDP_BUFFER_BYTES}",
+         for that many, run sysctl net.core.rmem_max={UDP_BUFFER_BYTES}",
             bytes / 1024
         );
     }

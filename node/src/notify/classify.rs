@@ -56,7 +56,7 @@ impl Group {
 pub(super) fn failure(state: &State, event: &RecordedEvent) -> Option<String> {
     match event.reason.as_str() {
         _ if event.kind != EventKind::RunnerStopped => None,
-        "signaled" => Some("a signal has ended it".into()),
+        "signaled" => Some("it was ended by a signal".into()),
         "oom" => Some("it ran out of memory".into()),
         "exited" => {
             let runner = state.runner(event.runner?)?;

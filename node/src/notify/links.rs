@@ -169,7 +169,7 @@ async fn answer(
 ) -> Result<Page, Page> {
     let verified = verify_link(&api, &ticket)?;
     let bad_answer = || {
-        Page::refusal(StatusCode::BAD_REQUEST, "That is no answer. Go back and choose one, or write less.")
+        Page::refusal(StatusCode::BAD_REQUEST, "That answer is not valid. Go back and pick or shorten one.")
     };
     let Form(form) = form.map_err(|_| bad_answer())?;
     let label = match form.choice {

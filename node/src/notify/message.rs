@@ -299,14 +299,14 @@ fn title(
     };
     let predicate = match effective_kind {
         EventKind::QuestionOpened => "had a question",
-        EventKind::SessionWaited => "waits for you at its terminal",
+        EventKind::SessionWaited => "is waiting for you at its terminal",
         EventKind::SessionTurnEnded => "has finished a turn",
         EventKind::SessionFailed => "has run into an error",
         EventKind::RunnerStarted => "has started",
         EventKind::RunnerStopped => "has ended",
         EventKind::RunnerFailed => "has failed",
         EventKind::RunnerLost => "is lost: its host does not answer",
-        EventKind::RunnerRestarted => "moves or starts again",
+        EventKind::RunnerRestarted => "is moving or restarting",
         kind => return subject.map_or_else(|| kind.to_string(), |subject| format!("{kind}: {subject}")),
     };
     format!("{} {predicate}", subject.as_deref().unwrap_or("A session"))

@@ -42,7 +42,7 @@ impl Settings {
             || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
         {
             let message =
-                format!("the name of a channel has up to {NAME_BYTES_MAX} letters, digits and hyphens");
+                format!("a channel name may have up to {NAME_BYTES_MAX} letters, digits and hyphens");
             return Err(Rejected::bad_argument("name", message, "for example phone"));
         }
         let destination = destination(service, request)?;
@@ -54,8 +54,8 @@ impl Settings {
                 preferences.text = Disclosure::Names;
             }
             notes.push(format!(
-                "strangers may guess this topic, so it gets no buttons, and by default only names; for more use an access \
-                 token, or a random topic of {} characters",
+                "strangers may guess this topic, so it gets no buttons, and by default shows only names; \
+                 to lift this, use an access token, or a random topic of {} characters",
                 ntfy::SECRET_TOPIC_MIN
             ));
         }
@@ -147,7 +147,7 @@ fn parse_url(text: &str, schemes: [&str; 2]) -> Result<Url, Rejected> {
     address::check(&host).map_err(|why| {
         Rejected::bad_argument(
             "url",
-            format!("nodes do not call that URL: {why}"),
+            format!("nodes refuse to call that URL: {why}"),
             "use another address of the server",
         )
     })?;
@@ -217,7 +217,7 @@ fn quiet_hours(text: &str) -> Result<QuietHours, Rejected> {
     hours.filter(|hours| hours.from != hours.until).ok_or_else(|| {
         Rejected::bad_argument(
             "quiet_hours",
-            "the quiet hours are not two different times of day",
+            "quiet hours must be two different times of day",
             "write them like 22:00-07:00",
         )
     })

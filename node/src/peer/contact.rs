@@ -32,8 +32,8 @@ impl LeaderContactWatch {
             }
             let should_advise = self.hub.len() > 0 && self.raft.out_of_contact();
             if should_advise && !advised {
-                tracing::warn!("no contact to a leader: agents are advised to go to another node");
-                let reason = "this node has lost the rest of the cluster".to_owned();
+                tracing::warn!("no contact with a leader: agents are advised to use another node");
+                let reason = "this node has lost touch with the rest of the cluster".to_owned();
                 let code = "no_leader".to_owned();
                 let advice = v1::GoAway { reason, code };
                 for link in self.hub.all() {

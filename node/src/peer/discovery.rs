@@ -58,7 +58,7 @@ impl Discovery {
             if let Some(node) =
                 self.dialer.identify_node_at(&candidate).await.filter(|node| missing.remove(node))
             {
-                tracing::info!(%node, address = candidate, "node found at another address than its own");
+                tracing::info!(%node, address = candidate, "node found away from its registered address");
                 self.dialer.set_found(node, candidate);
             }
         }

@@ -91,7 +91,7 @@ impl PeerService for Peers {
     ) -> Result<Response<AnnounceResponse>, Status> {
         let caller = require_node(&request)?;
         let Actor::Node(node) = caller.actor() else {
-            return Err(Status::permission_denied("only nodes have such addresses"));
+            return Err(Status::permission_denied("only nodes may announce addresses"));
         };
         let AnnounceRequest { node: announced, version, max_version } = request.into_inner();
         let v1::NodeAddress { grpc, quic, raft, join, .. } =
@@ -121,7 +121,7 @@ impl PeerService for Peers {
         let Some(host_stream_request::Message::Open(open)) =
             requests.message().await?.and_then(|request| request.message)
         else {
-            return Err(Status::invalid_argument("the first message must open"));
+            return Err(Status::invalid_argument("the first message must open the stream"));
         };
         let opened = self.open(open).await?;
         let (out, stream) = mpsc::channel(STREAM_QUEUE);
@@ -177,7 +177,7 @@ impl Peers {
             }
             _ => false,
         };
-        if known { Ok(()) } else { Err(Status::permission_denied(format!("{caller} may use no terminal"))) }
+        if known { Ok(()) } else { Err(Status::permission_denied(format!("{caller} may not use terminals"))) }
     }
 }
 
@@ -195,7 +195,7 @@ async fn serve_renewals(
         tokio::select! {
             changed = leadership.changed() => {
                 if changed.is_err() || !leadership.borrow_and_update().is_leader {
-                    out.send(Err(Status::failed_precondition("this node leads no more"))).await.ok();
+                    out.send(Err(Status::failed_precondition("this node no longer leads"))).await.ok();
                     return;
                 }
             }

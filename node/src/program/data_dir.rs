@@ -124,7 +124,7 @@ impl DataDir {
             return Err(Failure::saying(
                 Code::Conflict,
                 format!(
-                    "{} is not empty: it holds {found}, of an agent or of an interrupted init",
+                    "{} is not empty: it holds {found}, left by an agent or an interrupted init",
                     path.display()
                 ),
                 "choose an empty directory, or remove this one if nothing in it is needed",

@@ -35,13 +35,13 @@ impl failure::Code for Code {
     fn cause(self) -> &'static str {
         match self {
             Self::Generic => "the operating system or the environment refused",
-            Self::Usage => "the arguments or the configuration do not fit",
-            Self::Conflict => "a port and a data directory serve one process, one node and one cluster",
+            Self::Usage => "the arguments or the configuration are not valid",
+            Self::Conflict => "processes, nodes and clusters cannot share a port or a data directory",
             Self::Corrupt => "stored data is not what was written",
             Self::BelowHighWaterMark => "the log has lost entries that this node had acknowledged",
             Self::Fatal => "storage or a vital task failed",
-            Self::Permission => "the cluster admits by tokens and registered keys",
-            Self::Unreachable => "no server of the list answered",
+            Self::Permission => "the cluster requires a valid token or a registered key",
+            Self::Unreachable => "none of the listed servers answered",
             Self::Removed => "an operator removed this node with `stratavore cluster remove`",
         }
     }

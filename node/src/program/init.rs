@@ -165,7 +165,7 @@ pub(crate) fn refuse_zero(ports: Ports) -> Result<(), Failure> {
         return Err(Failure::saying(
             Code::Usage,
             "port 0 cannot be advertised",
-            "name the ports that others shall dial",
+            "name the ports that others should connect to",
         ));
     }
     Ok(())

@@ -60,7 +60,7 @@ pub async fn join(data_dir: &Path, request: Request, config: &Config) -> Result<
         .map_err(|error| Failure::generic(&format!("cannot make {}", pki.display()), &error))
         .and_then(|()| {
             KeyPair::load_or_generate(&pki.join("node.key"))
-                .map_err(|error| Failure::generic("cannot keep this node's key", &error))
+                .map_err(|error| Failure::generic("cannot load or create this node's key", &error))
         })?;
     let NodeAddresses { grpc, quic, raft, join } = address::advertised(&advertise.host, ports);
     let request = v1::JoinRequest {

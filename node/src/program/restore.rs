@@ -77,7 +77,7 @@ impl fmt::Display for Restored {
         writeln!(f, "admin context: {} (user {admin})", self.admin_file.display())?;
         writeln!(
             f,
-            "users: their contexts go on; name the node with --cluster {} if it moved",
+            "users: their contexts still work; name the node with --cluster {} if it moved",
             addresses.grpc
         )?;
         writeln!(f, "nodes: never start the old ones again with their old directories; let new ones join")?;
@@ -122,7 +122,7 @@ pub async fn restore(data_dir: &Path, request: Request, config: &Config) -> Resu
         .map_err(|error| backup_failure(&error))?;
     dir.save_credentials(&key_material.node)?;
     removed_keys::create(dir.path(), &removed)
-        .map_err(|error| Failure::generic("cannot keep the list of removed keys", &error))?;
+        .map_err(|error| Failure::generic("cannot save the list of removed keys", &error))?;
     let admin_file = data_dir.join(ADMIN_FILE);
     key_material.save_admin(&admin_file)?;
     let Location { host, ports, addresses } = key_material.location;
@@ -191,7 +191,7 @@ impl RestorePlan {
         let (host, known) = match &self.advertise {
             Some(advertise) => (advertise.host.clone(), old.find(|(host, _)| *host == advertise.host)),
             None => {
-                let found = old.next().ok_or("the backup names no address; say --advertise HOST")?;
+                let found = old.next().ok_or("the backup names no address; pass --advertise HOST")?;
                 (found.0.clone(), Some(found))
             }
         };
@@ -341,7 +341,7 @@ fn backup_failure(error: &BackupError) -> Failure {
         BackupError::Newer { .. } => Failure::saying(
             Code::Usage,
             message,
-            "install the version that made it; `cluster finalize` cannot be taken back",
+            "install the version that made it; `cluster finalize` cannot be undone",
         ),
         BackupError::Open(error) => storage::failure(error),
         BackupError::OtherCluster { .. } | BackupError::Refused(_) => {

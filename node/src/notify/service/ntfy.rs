@@ -54,14 +54,14 @@ pub(in crate::notify) fn check(url: &Url, token: &str) -> Result<(), Rejected> {
     let is_bare = url.username().is_empty() && url.password().is_none() && url.query().is_none();
     if !is_bare || !(1..=TOPIC_MAX).contains(&topic(url).len()) || !is_word(topic(url)) {
         let message = format!(
-            "the URL ends in a topic of up to {TOPIC_MAX} letters, digits, - and _, and has no login or query"
+            "the URL must end in a topic (up to {TOPIC_MAX} letters, digits, - and _), with no login or query"
         );
         return Err(Rejected::bad_argument("url", message, "write it like https://ntfy.sh/TOPIC"));
     }
     if !is_word(token) {
         return Err(Rejected::bad_argument(
             "token",
-            "that is no access token of ntfy",
+            "that is not an ntfy access token",
             "they begin with tk_",
         ));
     }

@@ -36,7 +36,7 @@ pub(in crate::notify) fn check(token: &str, chat: &str) -> Result<(), Rejected> 
     }
     chat.parse::<i64>().map(drop).map_err(|_| {
         let next = "write to the bot, and look for the chat's id in its getUpdates";
-        Rejected::bad_argument("to", "a chat is named by its number", next)
+        Rejected::bad_argument("to", "the chat id must be a number", next)
     })
 }
 

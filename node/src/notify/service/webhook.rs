@@ -21,7 +21,7 @@ fn key(secret: &str) -> Option<Vec<u8>> {
 /// Checks the format of a signing secret.
 pub(in crate::notify) fn check(secret: &str) -> Result<(), Rejected> {
     key(secret).map(drop).ok_or_else(|| {
-        let message = "a signing secret is whsec_ and then 24 to 64 bytes in base64";
+        let message = "a signing secret must be whsec_ followed by 24 to 64 bytes in base64";
         Rejected::bad_argument("token", message, "`stratavore notify add webhook` makes one")
     })
 }
