@@ -21,7 +21,7 @@ pub(crate) fn warn_about_kill_mode() {
             kill_mode = mode,
             "stopping or restarting this unit would kill every runner; set KillMode=process and Delegate=yes in it"
         ),
-        None => debug!(unit, "systemd does not tell the unit's KillMode"),
+        None => debug!(unit, "systemd does not report the unit's KillMode"),
     }
 }
 

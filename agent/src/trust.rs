@@ -23,7 +23,7 @@ pub(crate) fn trust(args: &args::Trust) -> Result<String, Failure> {
     let _lock = dir.lock().map_err(|error| match error {
         LockError::Held { .. } => Failure::new(
             Code::Conflict,
-            "the agent runs, and would not notice",
+            "the agent is running and would not notice the change",
             format!("it holds {}", dir.root().display()),
             format!(
                 "stop it first with `stratavore-agent stop --data-dir {}`; its runners keep running",

@@ -58,7 +58,7 @@ pub enum Error {
     #[error("{} can be read by others (mode {mode:03o}); run: chmod 600 {}", path.display(), path.display())]
     Exposed { path: PathBuf, mode: u32 },
     /// A file that is too large to be a key, certificate or token.
-    #[error("{} has more than {limit} bytes, which no key, certificate or token has", path.display())]
+    #[error("{} is over {limit} bytes, too large for a key, certificate or token", path.display())]
     TooLarge { path: PathBuf, limit: u64 },
 }
 

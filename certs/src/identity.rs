@@ -123,7 +123,7 @@ fn is_name(text: &str) -> bool {
 pub(crate) fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, Error> {
     match X509Certificate::from_der(certificate) {
         Ok(([], parsed)) => Ok(parsed),
-        Ok(_) => Err(Error::malformed("certificate", "bytes after its end")),
+        Ok(_) => Err(Error::malformed("certificate", "it has trailing bytes")),
         Err(error) => Err(Error::malformed("certificate", error)),
     }
 }

@@ -28,10 +28,10 @@ pub enum ServerError {
     NotANode { found: String, cluster: String },
     #[error("the server is node {found}, but node {expected} was dialled; check its advertised address")]
     OtherNode { expected: u64, found: u64 },
-    #[error("node {id} is not in the last list of trusted nodes: it was removed, or this list is old")]
+    #[error("node {id} is not in the latest list of trusted nodes: it was removed, or the list is outdated")]
     Untrusted { id: u64 },
     #[error(
-        "the server showed no CA with the pinned key {pin}: it is another cluster, or somebody in between, or the cluster has \
+        "the server showed no CA with the pinned key {pin}: it is another cluster, or an interceptor, or the cluster has had \
          another CA since the token was made; nothing was sent to it"
     )]
     Pin { pin: SpkiHash },

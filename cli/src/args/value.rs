@@ -33,7 +33,7 @@ pub(crate) fn env_var(text: &str) -> Result<(String, String), String> {
     match std::env::var(text) {
         Ok(value) => Ok((text.to_owned(), value)),
         Err(VarError::NotUnicode(_)) => {
-            Err(format!("the value of {text} is not UTF-8, and only text can be handed on"))
+            Err(format!("the value of {text} is not UTF-8, and only text can be passed on"))
         }
         Err(VarError::NotPresent) => Err(format!("{text} is not set here; write {text}=VALUE")),
     }

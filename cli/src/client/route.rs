@@ -39,7 +39,7 @@ pub(super) async fn to_agent(access: &Access) -> io::Result<UnixStream> {
     let mut stream = UnixStream::connect(Access::address(&access.socket)).await?;
     // Any process can take the socket name while the agent is down, so check the listener's user before sending the credentials.
     if ![0, rustix::process::geteuid().as_raw()].contains(&stream.peer_cred()?.uid()) {
-        return Err(io::Error::other("another user listens in its place"));
+        return Err(io::Error::other("another user is listening on its socket"));
     }
     stream.write_all(format!("{}\n", access.text()).as_bytes()).await?;
     Ok(stream)

@@ -135,7 +135,7 @@ async fn set(app: &App, scope: String, args: SetArgs) -> Result<ListBudgetsRespo
         .any(|budget| budget.period == request.period && budget.unit == request.unit && budget.spent > amount)
     {
         view::print_message(
-            "more than that is spent already in this period; `stratavore budget reset` counts from zero",
+            "more than that is spent already in this period; `stratavore budget reset` restarts the count",
         );
     }
     Ok(answer)

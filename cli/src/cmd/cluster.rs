@@ -171,7 +171,7 @@ fn print_removed(app: &App, RemoveNodeResponse { node, changes_ca }: RemoveNodeR
         ));
         if changes_ca {
             view::print_message(
-                "it has the key of the cluster's CA, so the CA is replaced now; unused join tokens become invalid",
+                "it has the cluster's CA key, so the CA is being replaced; unused join tokens become invalid",
             );
         }
     }

@@ -93,7 +93,7 @@ fn check_identity(target: &Target) -> Vec<Check> {
     vec![match credentials.validity() {
         Ok(validity) if now > validity.not_after_unix_s => Check::warn(
             "identity",
-            format!("{who}: the certificate has ended; the next command that reaches the cluster renews it"),
+            format!("{who}: the certificate expired; the next command that reaches the cluster renews it"),
             format!("if it does not: {renew}"),
         ),
         Ok(validity) if now < validity.not_before_unix_s => Check::warn(
@@ -103,7 +103,7 @@ fn check_identity(target: &Target) -> Vec<Check> {
         ),
         Ok(validity) => {
             let days = (validity.not_after_unix_s - now) / 86_400;
-            let text = format!("{who}, for {days} more days");
+            let text = format!("{who}, valid for {days} more days");
             if days < CERTIFICATE_DAYS_MIN {
                 Check::warn("identity", text, renew)
             } else {
@@ -264,7 +264,7 @@ const FEATURES: [(&str, &str, &str); 3] = [
     ),
     (
         "limit-pids",
-        "cannot bound the number of processes",
+        "cannot limit the number of processes",
         "run the agent as root, or by the units of `make install`, on cgroup v2",
     ),
 ];

@@ -32,7 +32,7 @@ pub(crate) async fn run(app: &App, args: DownArgs) -> Result<ExitCode> {
             stop::stop_all(&app.globals, &layout, &mut record, spared_pid).await?;
             view::print_message("the local cluster is down");
         }
-        Ok(None) => view::print_message("nothing of the local cluster runs"),
+        Ok(None) => view::print_message("the local cluster is not running"),
         // An unreadable `processes.json` must not prevent the purge.
         Err(failure) if args.purge => view::print_message(failure.render().trim_end()),
         Err(failure) => return Err(failure),

@@ -55,7 +55,7 @@ pub(crate) async fn run(app: &App, args: ForwardArgs) -> Result<ExitCode> {
     let listener = listener
         .map_err(|error| cannot("listen on this machine")(error).next("name another port: LOCAL:PORT"))?;
     let address = listener.local_addr()?;
-    let sentence = format!("http://{address} is port {port} of {}; Ctrl-C ends that", session.name);
+    let sentence = format!("http://{address} forwards to port {port} of {}; Ctrl-C stops it", session.name);
     view::session::print_outcome(
         app.output(),
         "Forward",

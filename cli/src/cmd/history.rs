@@ -248,7 +248,7 @@ async fn rebuild(app: &App, take_over: bool) -> Result<ExitCode> {
         })
         .await?;
     view::print_message(
-        "the leader fills the tables within seconds; stratavore health database says how it goes",
+        "the leader fills the tables within seconds; stratavore health database shows the progress",
     );
     OK
 }

@@ -205,7 +205,7 @@ async fn drain(app: &App, args: &HostArg) -> Result<Option<Host>> {
         .await?;
     if app.output() == Output::Table {
         view::print_message(
-            "runners with --on-disconnect keep stay until they end; next: stratavore runners, and hosts uncordon takes it back",
+            "runners with `--on-disconnect keep` stay until they end; next: stratavore runners; to undo: hosts uncordon",
         );
     }
     Ok(answer.host)

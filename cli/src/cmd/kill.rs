@@ -62,7 +62,7 @@ impl Targets {
             ([project], Some("")) => Ok(Self::Project(project.clone())),
             ([all], None) if all == "all" => Ok(Self::All),
             (named, None) => Ok(Self::Named(named.to_vec())),
-            (_, Some(_)) => Err(Failure::usage("runners and --project exclude each other")
+            (_, Some(_)) => Err(Failure::usage("runner names cannot be combined with --project")
                 .cause("a bulk kill takes every live runner of the project")
                 .next("stratavore kill --help")),
         }
@@ -137,7 +137,7 @@ async fn request_kill(
 /// Kills the pending runners (those that have no host yet) when there are too many runners for one request. It lists them a page at a
 /// time, and sends one request for each project on the page.
 async fn kill_pending(app: &App, targets: &Targets) -> Result<()> {
-    view::print_message("too many for one request: the runners that wait are killed first, in parts");
+    view::print_message("too many for one request: killing the pending runners first, in batches");
     let project = if let Targets::Project(project) = targets { project.clone() } else { String::new() };
     let filter = RunnerFilter { project, states: vec![RunnerState::Pending.into()], ..Default::default() };
     let (mut page_token, mut killed) = (String::new(), 0);
@@ -164,7 +164,7 @@ async fn kill_pending(app: &App, targets: &Targets) -> Result<()> {
         if !reread_page {
             page_token = page.next_page_token;
             if page_token.is_empty() {
-                view::print_message(&format!("{killed} waiting runners are killed"));
+                view::print_message(&format!("{killed} pending runners were killed"));
                 return Ok(());
             }
         }

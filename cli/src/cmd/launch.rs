@@ -273,7 +273,7 @@ pub(crate) async fn send(
         None => Ok(answer),
         Some((name, what)) => {
             Err(Failure::new(crate::errors::Exit::Generic, format!("{name} was launched without {what}"))
-                .cause("the node is of a release that does not know these options")
+                .cause("the node runs a release that does not know these options")
                 .next(format!("stratavore kill {name}, then update the nodes")))
         }
     }
@@ -324,7 +324,7 @@ pub(super) fn spec(args: &LaunchArgs, window: v1::WindowSize) -> Result<RunnerSp
     let on_disconnect = match (args.on_disconnect, args.restart) {
         (Some(OnDisconnect::Keep), Restart::OnFailure | Restart::Always) => {
             return Err(Failure::usage(
-                "--on-disconnect keep does not go with --restart on-failure or always",
+                "--on-disconnect keep cannot be used with --restart on-failure or always",
             )
             .cause("a runner that restarts by itself must be replaceable when its host is lost")
             .next("leave out --on-disconnect, or --restart"));

@@ -78,7 +78,7 @@ pub(super) async fn run(app: &App, typed: &LaunchArgs, path: &Path) -> Result<Ex
             ..args
         };
         let answer = launch::commit(app, &args).await.inspect_err(|_| {
-            view::print_message(&format!("entry {number} has failed, and those before it are launched; repeat with --request-id {id} to launch only the rest"));
+            view::print_message(&format!("entry {number} failed, but those before it were launched; repeat with --request-id {id} to launch only the rest"));
         });
         launched.extend(answer?.runners);
     }
@@ -99,7 +99,7 @@ fn entries(path: &Path) -> std::result::Result<Vec<Entry>, String> {
     let entries: Vec<_> = entries.into_iter().flatten().collect();
     match entries.len() {
         1..=ENTRIES_MAX => Ok(entries),
-        count => Err(format!("it has {count} entries; 1 to {ENTRIES_MAX} are possible")),
+        count => Err(format!("it has {count} entries; 1 to {ENTRIES_MAX} are allowed")),
     }
 }
 
@@ -131,7 +131,7 @@ fn arguments(
             (_, Some(_)) => match option_values.concat().to_lowercase().as_str() {
                 "true" | "yes" => line.push(format!("--{key}").into()),
                 "false" | "no" => line.retain(|word| *word != *format!("--{key}")),
-                _ => return Err(format!("{key} is true or false")),
+                _ => return Err(format!("{key} must be true or false")),
             },
             (_, None) => {
                 return Err(format!(

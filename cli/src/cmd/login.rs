@@ -53,7 +53,7 @@ pub(crate) async fn run(app: &App, mut args: LoginArgs) -> Result<ExitCode> {
     for server in &mut args.server {
         *server = stratavore_join::with_port(server, stratavore_join::PORT);
         check_endpoint(server).map_err(|failure| {
-            failure.cause("a server is HOST or HOST:PORT").next("give --server HOST:50054")
+            failure.cause("write a server as HOST or HOST:PORT").next("give --server HOST:50054")
         })?;
     }
     let token = read_token(&args)?;
@@ -63,7 +63,7 @@ pub(crate) async fn run(app: &App, mut args: LoginArgs) -> Result<ExitCode> {
     let key_file = key_file(&file, &token);
     create_private_dir(key_file.parent())?;
     let key = KeyPair::load_or_generate(&key_file).map_err(|error| {
-        Failure::new(Exit::Generic, "cannot keep a key")
+        Failure::new(Exit::Generic, "cannot load or create a key")
             .cause(chain(&error))
             .next("check the directory's permissions")
     })?;
@@ -99,7 +99,7 @@ fn read_token(args: &LoginArgs) -> Result<JoinToken> {
     };
     let token = token.map_err(|why| {
         Failure::usage("there is no token to log in with").cause(why).next(
-            "stratavore token create --role user, by somebody who is in already; then --token-file FILE",
+            "ask for a token (stratavore token create --role user), then pass it with --token-file FILE",
         )
     })?;
     if token.role() != Role::User {
@@ -114,9 +114,9 @@ fn refuse_overwrite(file: &Path, name: &str, replace: bool) -> Result<()> {
     let contexts = Contexts::load(file)
         .map_err(|error| Failure::new(Exit::Generic, "cannot read the contexts").cause(chain(&error)))?;
     if contexts.contexts.contains_key(name) && !replace {
-        return Err(Failure::new(Exit::Conflict, format!("there is a context {name} already"))
+        return Err(Failure::new(Exit::Conflict, format!("context {name} already exists"))
             .cause("nothing was sent; the token is still good")
-            .next(format!("repeat with --name OTHER, or with --replace to give up {name}")));
+            .next(format!("repeat with --name OTHER, or with --replace to overwrite {name}")));
     }
     Ok(())
 }

@@ -404,7 +404,7 @@ async fn dispatch(app: &App, command: Command) -> Result<ExitCode> {
         Command::Up(_) | Command::Down(_) | Command::Supervise(_) => {
             Err(Failure::usage("a local cluster needs Linux")
                 .cause("nodes and hosts run on Linux only")
-                .next("stratavore login, with a token of a cluster elsewhere"))
+                .next("stratavore login, with a token for a remote cluster"))
         }
         // This cannot happen, because the parser turns this variant into `Action::Smart`.
         Command::Smart(_) => Err(Failure::new(Exit::Usage, "no command")),

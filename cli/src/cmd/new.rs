@@ -136,8 +136,8 @@ pub(crate) fn name_of(dir: &Path) -> Result<String> {
     let mut name = words.join("-");
     name.truncate(NAME_BYTES_MAX);
     if name.is_empty() {
-        return Err(Failure::usage(format!("{} gives no name for a project", dir.display()))
-            .cause("a name has a-z, 0-9 and hyphens")
+        return Err(Failure::usage(format!("cannot derive a project name from {}", dir.display()))
+            .cause("a name consists of a-z, 0-9 and hyphens")
             .next("name the project yourself"));
     }
     Ok(if usage::refuse_reserved(&name).is_ok() { name } else { name + "-project" })

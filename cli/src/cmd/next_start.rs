@@ -83,10 +83,10 @@ fn print_wait_message(runner: &Runner) {
     let text = match (runner.not_before_unix_ms, runner.reason.as_str()) {
         // A parked runner is held up by a budget, a higher priority or a lack of memory.
         _ if view::runner::is_parked(runner) => {
-            format!("{name} is {}; it goes on by itself", view::runner::reason(runner))
+            format!("{name} is {}; it resumes by itself", view::runner::reason(runner))
         }
-        (0, "") => format!("{name} is started again"),
-        (0, reason) => format!("{name} is to be started again and waits: {reason}"),
+        (0, "") => format!("{name} is restarting"),
+        (0, reason) => format!("{name} is waiting to restart: {reason}"),
         _ => format!("{name} {}; Ctrl-C stops waiting", view::runner::next_start(runner)),
     };
     view::print_message(&filter::one_line(&text));

@@ -247,7 +247,7 @@ fn local_time_zone() -> Result<String> {
 fn signing_secret() -> Result<String> {
     let mut key = [0; 32];
     getrandom::fill(&mut key).map_err(|error| {
-        Failure::new(Exit::Generic, "no signing secret can be made")
+        Failure::new(Exit::Generic, "cannot generate a signing secret")
             .cause(error.to_string())
             .next("give one with --ask-key")
     })?;

@@ -146,7 +146,7 @@ async fn set(app: &App, project: &str, args: &SetArgs) -> Result<ExitCode> {
         && args.isolation.is_none()
         && !request.sets_command
     {
-        return Err(Failure::usage("nothing is to be changed")
+        return Err(Failure::usage("there is nothing to change")
             .cause("neither --path, --weight, --time-zone, --isolation, --agent nor a command is given")
             .next("stratavore projects set --help"));
     }

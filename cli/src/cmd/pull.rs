@@ -40,7 +40,7 @@ impl PullArgs {
 }
 
 pub(crate) async fn run(app: &App, args: PullArgs) -> Result<ExitCode> {
-    let here = std::env::current_dir().map_err(cannot("tell the present directory"))?;
+    let here = std::env::current_dir().map_err(cannot("determine the current directory"))?;
     let (sentence, fields) = Box::pin(pull_session(app, &here, args)).await?;
     view::session::print_outcome(app.output(), "Pulled", &sentence, fields)?;
     OK
@@ -91,7 +91,7 @@ pub(super) async fn pull_session(
         let conversation = Conversation { kind: session::kind(&session), own_id, files };
         // `variable` reads environment variables. The result is the command that resumes the conversation.
         let command = conversation.install(&variable, here).map_err(cannot("bring the conversation"))?;
-        clauses.push(format!("the conversation goes on here with: {command}"));
+        clauses.push(format!("continue the conversation here with: {command}"));
         fields["resume"] = command.into();
     }
     Ok((clauses.join("; "), fields))

@@ -101,7 +101,7 @@ async fn set(app: &App, args: &SetArgs) -> Result<()> {
     };
     let is_project_runner_quota = *quota == Quota::Runners && project.is_some();
     let amount = match quota.amount(value) {
-        Ok(0) | Err(_) if is_project_runner_quota => Err("a project has a quota of 1 runner at least".into()),
+        Ok(0) | Err(_) if is_project_runner_quota => Err("a project's quota is at least 1 runner".into()),
         amount => amount,
     };
     let amount = amount.map_err(invalid)?;
@@ -150,7 +150,7 @@ async fn set_tokens(app: &App, operation: &str, id: Option<Uuid>, scope: String,
     };
     if budgets.iter().any(|it| it.period == "daily" && it.unit == "tokens" && it.action == "warn") {
         view::print_message(&format!(
-            "this budget only warns; to make it hold: stratavore budget set --scope {scope} daily {amount} --action park"
+            "this budget only warns; to enforce it: stratavore budget set --scope {scope} daily {amount} --action park"
         ));
     }
     Ok(())

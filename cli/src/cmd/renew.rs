@@ -61,7 +61,7 @@ async fn request_renewal(client: &Client, current: &Credentials) -> Result<Crede
         if renewed.identity() == current.identity() {
             Ok(renewed)
         } else {
-            Err("it is for somebody else".into())
+            Err("it was issued to a different identity".into())
         }
     })
 }

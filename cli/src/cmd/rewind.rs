@@ -34,7 +34,7 @@ pub(crate) async fn run(app: &App, args: RewindArgs) -> Result<ExitCode> {
     tunnel::run_on_host(app, &session, Purpose::Rewind(turn)).await?;
     view::session::print(app.output(), &[session::get(app, &session.id).await?])?;
     view::print_message(&format!(
-        "it has the files of turn {turn}; those from before: stratavore salvage list {}",
+        "the files are back at turn {turn}; for the replaced ones: stratavore salvage list {}",
         session.name
     ));
     OK

@@ -135,7 +135,7 @@ pub(super) async fn read_value(name: &str) -> Result<String> {
     }
     decode_value(&bytes).ok_or_else(|| {
         Failure::usage("the value cannot be used")
-            .cause("it is empty, or no text in UTF-8 or UTF-16")
+            .cause("it is empty, or is not valid UTF-8 or UTF-16 text")
             .next("give it again")
     })
 }

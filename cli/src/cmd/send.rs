@@ -75,7 +75,7 @@ pub(crate) async fn run(app: &App, args: SendArgs) -> Result<ExitCode> {
             let counts_bytes = terminal.send_input(probe).await?.into_inner().taken.is_some();
             if !counts_bytes && earlier.get() == EarlierAttempts::Unknown {
                 in_doubt.set(true);
-                return Err(Status::failed_precondition("an older version cannot tell"));
+                return Err(Status::failed_precondition("an older version cannot confirm what was typed"));
             }
         }
         earlier.set(EarlierAttempts::Unknown);
@@ -88,7 +88,7 @@ pub(crate) async fn run(app: &App, args: SendArgs) -> Result<ExitCode> {
     });
     match sending.await {
         Err(_) if in_doubt.get() => Err(Failure::new(Exit::Timeout, format!("cannot {operation}"))
-            .cause("it may have been typed already: an older version on the way cannot tell")
+            .cause("it may have been typed already: a node or host on an older version cannot confirm it")
             .next("stratavore screen RUNNER shows whether it was; if not, send it without --request-id")),
         sent => sent.and(OK),
     }

@@ -85,7 +85,7 @@ pub(crate) async fn prepare_session(app: &App, launch: &LaunchArgs, spec: &mut R
             return Ok(Kind::Command);
         }
         Err(failure) if failure.reason() == "store_full" => {
-            view::print_message("the store is full, so your own settings stay here; next: stratavore doctor");
+            view::print_message("the store is full, so your settings are not sent; next: stratavore doctor");
             String::new()
         }
         home => home?,

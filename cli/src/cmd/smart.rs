@@ -160,7 +160,7 @@ fn pick<'a, T>(verb: &str, several: &'a [T], line: impl Fn(&T) -> String) -> Res
     let chosen = if answer.is_empty() { Some(1) } else { answer.parse::<usize>().ok() };
     let chosen = chosen.and_then(|number| several.get(number.checked_sub(1)?));
     chosen.map(Some).ok_or_else(|| {
-        Failure::usage(format!("\"{answer}\" is none of them"))
+        Failure::usage(format!("\"{answer}\" is not one of the choices"))
             .cause("a number from the list was expected")
             .next("stratavore attach NAME")
     })

@@ -62,7 +62,7 @@ async fn receive(
             Some(end) if end.bytes == received && received > 0 => return Ok(end),
             _ => {
                 return Err(Failure::new(Exit::Generic, format!("cannot {OPERATION}"))
-                    .cause(format!("the node ended after {received} bytes, before the snapshot was complete"))
+                    .cause(format!("the stream ended after {received} bytes with the snapshot incomplete"))
                     .next("try again; nothing was written"));
             }
         }

@@ -125,7 +125,7 @@ async fn create_and_print(app: &App, spec: TokenSpec) -> Result<ExitCode> {
             Some(roles) => format!("the role {} in every project", roles.global),
             None => "all rights, as always in this cluster".into(),
         };
-        view::print_message(&format!("this token gives {rights}; --as and --project choose otherwise"));
+        view::print_message(&format!("this token gives {rights}; use --as and --project to change that"));
     }
     if app.output() == Output::Json {
         json::print(&List::new("TokenList", vec![TokenJson::from(&info).with_secret(&secret, &line)]))?;

@@ -47,7 +47,7 @@ pub(crate) async fn run(app: &App, args: TokensArgs) -> Result<ExitCode> {
         view::spending::bill(app.output(), &request.by, &bill.lines)?;
     }
     if args.since.into_iter().chain(args.until).any(|time| time % DAY_MS != 0) {
-        view::print_message("the bill is kept by days of UTC: each day that the span touches counts whole");
+        view::print_message("the bill is kept per UTC day: every day that the range touches counts in full");
     }
     if bill.incomplete {
         view::print_message(

@@ -156,7 +156,7 @@ fn check_cwd(cwd: &Path) -> Result<()> {
         return Ok(());
     }
     Err(Failure::usage("cannot open a session")
-        .cause("cwd is no absolute path")
+        .cause("cwd is not an absolute path")
         .next("give the editor's directory"))
 }
 
@@ -218,7 +218,7 @@ impl Server<'_> {
         let session = session::get(self.app, &id).await?;
         if session.project != self.args.project {
             return Err(Failure::new(Exit::NotFound, format!("cannot load {}", session.name))
-                .cause(format!("it is of project {}", session.project))
+                .cause(format!("it belongs to project {}", session.project))
                 .next(format!("let the editor start stratavore acp {}", session.project)));
         }
         let already_open = self.find_open(&id).ok();
@@ -264,7 +264,7 @@ impl Server<'_> {
     fn find_open(&self, id: &str) -> Result<Rc<OpenSession>> {
         self.open_sessions.borrow().get(id).cloned().ok_or_else(|| {
             Failure::new(Exit::NotFound, "this session is not open")
-                .cause("the editor has neither begun nor loaded it")
+                .cause("the editor has neither created nor loaded it")
                 .next("call session/new or session/load first")
         })
     }
@@ -320,7 +320,7 @@ impl Server<'_> {
 }
 
 fn prompt_in_progress() -> Failure {
-    Failure::new(Exit::Conflict, "the session has a prompt already")
+    Failure::new(Exit::Conflict, "the session is already working on a prompt")
         .cause("it takes one at a time")
-        .next("wait for its end, or cancel it")
+        .next("wait for it to finish, or cancel it")
 }

@@ -203,12 +203,12 @@ impl Prompt<'_> {
         if session.live
             && Box::pin(tunnel::run_on_host(self.app, &session, Purpose::Checkpoint(true))).await.is_err()
         {
-            self.view.note("its host cannot store the present files, so these are from its last checkpoint");
+            self.view.note("its host cannot store the current files, so these are from its last checkpoint");
         }
         Box::pin(self.view.show_new_records(self.app, &session)).await?;
         let since_start = true;
         if !Box::pin(self.view.show_changes(self.app, &session, since_start)).await? {
-            self.view.note("no file is changed");
+            self.view.note("no files have changed");
         }
         Ok(StopReason::EndTurn)
     }
@@ -229,7 +229,7 @@ fn why_blocked(session: &Session) -> String {
         "pending" => {
             format!("{name} waits for a host or a place in the quota; why: stratavore explain {name}")
         }
-        "lost" => format!("the host of {name} does not answer; it goes on when that is back, or elsewhere"),
+        "lost" => format!("{name} lost its host; it resumes when the host is back, or on another one"),
         "parked" => format!("{name} is parked: {}", session::summary(session).detail),
         "throttled" => format!("{name} waits for the rate limit of its provider"),
         _ => String::new(),

@@ -39,7 +39,7 @@ pub(super) fn message(blocks: &[ContentBlock], cwd: &Path) -> Result<String> {
             ContentBlock::ResourceLink(link) => relative_path(&link.uri, cwd),
             ContentBlock::Resource(embedded) => {
                 let EmbeddedResourceResource::TextResourceContents(file) = &embedded.resource else {
-                    return Err(refused("it holds a file that is no text", "leave that out"));
+                    return Err(refused("it holds a file that is not text", "leave that out"));
                 };
                 attached +=
                     &format!("\n\n{} in the editor:\n{}", relative_path(&file.uri, cwd), fenced(&file.text));
@@ -54,7 +54,7 @@ pub(super) fn message(blocks: &[ContentBlock], cwd: &Path) -> Result<String> {
     }
     message += &attached;
     if message.trim().is_empty() || message.len() > PROMPT_BYTES_MAX {
-        return Err(refused("it is blank, or has over 1 MiB", "name large files instead of attaching them"));
+        return Err(refused("it is blank or exceeds 1 MiB", "name large files instead of attaching them"));
     }
     Ok(message)
 }

@@ -204,7 +204,7 @@ fn diffs(cwd: &Path, files: Vec<ChangedText>) -> ToolCall {
     }
     if !names_only.is_empty() {
         content.push(
-            format!("No text, or too much to show:\n\n{}", text::fenced(&names_only.join("\n"))).into(),
+            format!("Not text, or too large to show:\n\n{}", text::fenced(&names_only.join("\n"))).into(),
         );
     }
     content.push("Your own files are unchanged. `/pull` brings this work here as a branch.".into());

@@ -81,7 +81,7 @@ impl Input {
             if self.line.len() > LINE_BYTES_MAX {
                 (self.line, self.skipping) = (Vec::new(), !ends_line);
                 return Some(Message::Invalid(
-                    Error::invalid_request().data(json!("a line has at most 4 MiB")),
+                    Error::invalid_request().data(json!("a line must not exceed 4 MiB")),
                 ));
             }
             if ends_line {

@@ -77,8 +77,8 @@ pub(crate) async fn run(app: &App, args: AttachArgs) -> Result<ExitCode> {
         ..Default::default()
     };
     if args.from_start && !raw {
-        return Err(Failure::usage("--from-start needs an output that is no terminal")
-            .cause("a terminal gets the present screen; the bytes since the start would garble it")
+        return Err(Failure::usage("--from-start needs output that is not a terminal")
+            .cause("a terminal gets the current screen; the bytes since the start would garble it")
             .next("stratavore logs, or redirect the output"));
     }
     Box::pin(attach_across_restarts(app, options, args.detach_keys.as_deref())).await
@@ -192,7 +192,7 @@ async fn attach_across_restarts(
             Ok((End::Detached, _)) => {
                 if !options.raw {
                     view::print_message(&format!(
-                        "detached from {name}; it goes on. next: stratavore attach {name}"
+                        "detached from {name}; it keeps running. next: stratavore attach {name}"
                     ));
                 }
                 return OK;
@@ -301,7 +301,7 @@ fn report_exit(name: &str, runner: &Runner, exit: &Exit) -> Result<ExitCode> {
         let advice = match exit.reason.as_str() {
             "program_missing" => "install it there, or give its full path".into(),
             "workdir_missing" => format!(
-                "make it there, take yours along with --from ., or stratavore projects set {} --path DIR",
+                "create it there, send yours with --from ., or stratavore projects set {} --path DIR",
                 runner.project
             ),
             _ => format!("stratavore describe {name}"),

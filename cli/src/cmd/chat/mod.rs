@@ -37,8 +37,8 @@ pub(super) fn is_transient(failure: &Failure) -> bool {
 pub(super) fn refuse_god(app: &App) -> Result<()> {
     match app.globals.god {
         None => Ok(()),
-        Some(_) => Err(Failure::usage("--god does not go with this command")
-            .cause("it would free every session that is started through it from quotas and budgets")
+        Some(_) => Err(Failure::usage("--god cannot be used with this command")
+            .cause("it would exempt every session that this command starts from quotas and budgets")
             .next("leave it out")),
     }
 }
@@ -120,7 +120,7 @@ pub(super) async fn send_order(app: &App, session: &Session, order: &ChatCommand
     if !is_chat {
         return Err(Failure::new(Exit::Conflict, format!("{} cannot take this message", session.name))
             .cause("it runs as a task, or on its own screen")
-            .next("stop it and send the message again: it then goes on as a chat"));
+            .next("stop it and send the message again: it then resumes as a chat"));
     }
     let (mut rest, began) = (line.as_str(), Instant::now());
     while !rest.is_empty() {

@@ -97,7 +97,7 @@ async fn to_git(app: &App, session: &Session, content: &Content, dir: &Path) -> 
     let pulled = pull::as_branch(app, session, checkpoint, &dir, None).await?;
     // `next` adds advice for the user to an error.
     let pulled = pulled.ok_or_else(|| {
-        cannot(&doing)("it has files and is no repository").next("name a repository, or a new directory")
+        cannot(&doing)("it is neither empty nor a repository").next("name a repository, or a new directory")
     })?;
     if is_new {
         git(&["checkout", "--quiet", &pulled.branch])?;
@@ -137,7 +137,7 @@ async fn to_directory(app: &App, session: &Session, content: &Content, dir: &Pat
     view::session::print_outcome(
         app.output(),
         KIND,
-        &format!("{} has session {}", dir.display(), session.name),
+        &format!("{} now contains session {}", dir.display(), session.name),
         fields,
     )
 }

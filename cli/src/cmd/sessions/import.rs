@@ -94,7 +94,7 @@ fn write_conversation(conversation: &Conversation, journal: &mut Vec<u8>) -> Tot
         };
         if let Some(at) = bytes.split(|byte| *byte == b'\n').position(is_broken) {
             view::print_message(&crate::filter::one_line(&format!(
-                "line {} of {file} is no JSON; the agent skips such lines",
+                "line {} of {file} is not valid JSON; the agent skips such lines",
                 at + 1
             )));
         }

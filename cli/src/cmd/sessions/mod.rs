@@ -123,7 +123,7 @@ async fn show(app: &App, name: &str, with_transcript: bool) -> Result<()> {
         let with_turn_headings = true;
         text += &view::session::transcript(&messages, with_turn_headings);
         if !late.is_empty() {
-            text += "\nlate: written by a host that was cut off, and no part of the conversation\n";
+            text += "\nlate: written by a host that was cut off, and not part of the conversation\n";
             let with_turn_headings = false;
             text += &view::session::transcript(&late, with_turn_headings);
         }

@@ -56,7 +56,7 @@ impl Attachment<'_> {
             let fork_hint = self
                 .options
                 .may_fork
-                .then(|| format!("; or go on now: stratavore fork {}", self.options.runner));
+                .then(|| format!("; or continue in a copy: stratavore fork {}", self.options.runner));
             self.show_notice_as(
                 Notice::Lost,
                 &format!("the connection is lost; reconnecting{}", fork_hint.unwrap_or_default()),
@@ -65,7 +65,7 @@ impl Attachment<'_> {
         if is_due(self.stall_due()) {
             self.stalled_input = self.stalled_input.map(|stall| StalledInput { is_reported: true, ..stall });
             self.show_notice(&format!(
-                "what you typed has not reached the program yet: {} bytes wait",
+                "what you typed has not reached the program yet: {} bytes are waiting",
                 self.unsent()
             ));
         }
