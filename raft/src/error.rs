@@ -20,7 +20,8 @@ pub enum OpenError {
     /// The log has lost entries that this node had acknowledged, so the node must not vote again under this id (rule P19 in
     /// docs/protocol.md). The high-water mark is the file that records how far the log had been synced.
     #[error(
-        "{} has less than this node acknowledged: it has {have}, the high-water mark says {mark}; {way_out}",
+        "{} has lost data that this node acknowledged: it has {have}, the high-water mark says {mark}; \
+         {way_out}",
         dir.display()
     )]
     BelowHighWaterMark { dir: PathBuf, have: String, mark: String, way_out: String },
@@ -32,8 +33,8 @@ pub enum OpenError {
     UnknownFormat { dir: PathBuf, found: u32, known: u32 },
     /// `cluster finalize` has raised the cluster version above what this program supports (rule P22).
     #[error(
-        "{} is of a cluster with version {found}, this program knows up to {known}: after `cluster finalize` there \
-         is no way back; run the newer version",
+        "{} belongs to a cluster with version {found}, this program knows up to {known}: after \
+         `cluster finalize` there is no way back; run the newer version",
         dir.display()
     )]
     NewerCluster { dir: PathBuf, found: u32, known: u32 },
@@ -45,8 +46,8 @@ pub enum OpenError {
     AlreadyInitialized { dir: PathBuf },
     /// A single-node recovery was refused, because other voters may still have the entries that this node lost.
     #[error(
-        "{} is of a cluster with {voters} voters: the others may have the entries that this node lost, and recovering \
-         it alone discards those",
+        "{} belongs to a cluster with {voters} voters: the others may have the entries that this node \
+         lost, and recovering it alone discards those",
         dir.display()
     )]
     OtherVoters { dir: PathBuf, voters: usize },
@@ -166,7 +167,7 @@ pub enum RebuildError {
     Peer(String),
     /// This node did not catch up with the peer's log position in time, probably because it is cut off from the leader.
     #[error(
-        "this node does not reach entry {at}, where the peer's state is; look at its connection to the leader"
+        "this node has not caught up to the peer's state at entry {at}; check its connection to the leader"
     )]
     Behind { at: u64 },
     /// The node is stopping.
@@ -181,7 +182,7 @@ pub enum RebuildError {
 #[derive(Debug, thiserror::Error)]
 pub enum EventError {
     /// Some of the requested events have been deleted. `oldest` is the oldest event that is still stored.
-    #[error("events up to {oldest} have been deleted by retention; ask again from {oldest}")]
+    #[error("events before {oldest} have been deleted by retention; ask again from {oldest}")]
     Trimmed { oldest: stratavore_model::EventId },
     /// The state database cannot be read.
     #[error("the event log cannot be read: {0}")]

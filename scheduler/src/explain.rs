@@ -358,7 +358,7 @@ fn pending_summary(
     let full = view.hosts.iter().filter(|host| full(host)).count();
     // A runner that requires the presence of a group fits no empty host, so for it `nowhere` says nothing about the hosts' size.
     if full > 0 && nowhere && need.constraints.require.iter().all(|condition| condition.group().is_none()) {
-        "no_capacity: no host is large enough, even when empty; launch it with less, or add a larger host"
+        "no_capacity: no host is large enough, even when empty; request fewer resources, or add a larger host"
             .into()
     } else if full > 0 {
         let note = reservation_note(view, runner, reservations);

@@ -364,7 +364,7 @@ pub(crate) fn extend_summary(view: &View<'_>, runner: &RunnerRecord, summary: St
     }
     let nominated = runner.marks.nominated.filter(|_| view.nominees.has(runner));
     let rest = if parking::waits_for_budget(state, runner) {
-        "it goes on when that is raised, reset or renewed (`stratavore budget set`)".into()
+        "it resumes when that is raised, reset or renewed (`stratavore budget set`)".into()
     } else if let Some(until) = runner.backoff_until(now).filter(|_| why.is_some()) {
         format!("it goes on in {} s, on a host that has memory", until.since(now).div_ceil(1000))
     } else if let Some(host) = nominated.and_then(|id| state.host(id)) {

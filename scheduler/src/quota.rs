@@ -129,7 +129,7 @@ pub(crate) fn why_waiting<'a>(view: &View<'a>, runner: &'a RunnerRecord, now: Mi
     }
     let (holder, excess) = ledger.reservation_against(runner)?;
     Some(format!(
-        "{QUOTA_REACHED}: what is free of {} is kept for {}, which needs more and has waited long ({})",
+        "{QUOTA_REACHED}: what is left of {} is kept for {}, which needs more and has waited long ({})",
         excess.quota(),
         holder.name,
         excess.remedy()

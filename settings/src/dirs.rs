@@ -109,7 +109,7 @@ fn ensure_private(dir: &Path, uid: u32) -> io::Result<()> {
     }
     let found = fs::symlink_metadata(dir)?;
     if !found.is_dir() || found.uid() != uid {
-        return Err(io::Error::other("it is not a directory of this user"));
+        return Err(io::Error::other("it is not a directory owned by this user"));
     }
     if found.mode() & 0o077 != 0 {
         fs::set_permissions(dir, fs::Permissions::from_mode(0o700))?;
@@ -121,7 +121,7 @@ fn check_length(dir: &Path) -> io::Result<()> {
     let length = dir.as_os_str().as_bytes().len() + 1 + SOCKET_NAME_MAX;
     if length > SOCKET_PATH_MAX {
         return Err(io::Error::other(format!(
-            "its sockets would have {length} bytes, {SOCKET_PATH_MAX} are possible"
+            "its socket paths would be {length} bytes long; the limit is {SOCKET_PATH_MAX}"
         )));
     }
     Ok(())
@@ -169,7 +169,7 @@ mod tests {
         assert_eq!(fs::metadata(&found).unwrap().mode() & 0o777, 0o700);
         let error = first_usable(&[long, link], "01234567", uid()).unwrap_err().to_string();
         assert!(
-            error.contains("107 are possible") && error.contains("not a directory of this user"),
+            error.contains("the limit is 107") && error.contains("not a directory owned by this user"),
             "{error}"
         );
     }

@@ -61,7 +61,7 @@ impl<T: DeserializeOwned> Layers<'_, T> {
         let short = path.with_extension("yml");
         if path.exists() && short.exists() {
             self.loaded.warnings.insert(format!(
-                "{} is not read, since there is {}",
+                "{} is ignored because {} exists",
                 short.display(),
                 path.display()
             ));
@@ -215,7 +215,7 @@ impl<T: DeserializeOwned> Layers<'_, T> {
             Value::Object(_) => {
                 "this is a section: write `key: value` below it, with a space after the colon".into()
             }
-            _ if is_hidden(path, &value) => "it is not of the right kind; put text in quotes".into(),
+            _ if is_hidden(path, &value) => "it has the wrong type; put text in quotes".into(),
             _ => refusal
                 .replace("expected u16", "expected a whole number up to 65535")
                 .replace("expected u32", "expected a whole number")

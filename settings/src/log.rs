@@ -67,9 +67,9 @@ pub enum LogError {
         "log level {text:?} is not valid: use error, warn, info, debug or trace, or e.g. info,stratavore_raft=debug"
     )]
     Level { text: String, source: Option<tracing_subscriber::filter::ParseError> },
-    #[error("log output has been set up before")]
+    #[error("log output is already set up")]
     Twice(#[from] tracing_subscriber::util::TryInitError),
-    #[error("there is no thread for log output")]
+    #[error("cannot start a thread for log output")]
     Thread(#[from] std::io::Error),
 }
 

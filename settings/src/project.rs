@@ -52,7 +52,7 @@ impl ProjectFile {
             Err(error) => return Err(error.to_string()),
         };
         if !opened.metadata().is_ok_and(|found| found.is_file()) {
-            return Err("it is no plain file".into());
+            return Err("it is not a regular file".into());
         }
         let mut bytes = Vec::new();
         opened.take(BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|error| error.to_string())?;

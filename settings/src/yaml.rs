@@ -68,7 +68,7 @@ pub(crate) fn explain(error: &serde_saphyr::Error, text: &str) -> (Place, String
     if let Some((number, _)) =
         (1..=line).zip(text.lines()).find(|(at, text)| at + 1 >= line && has_odd_space(text))
     {
-        return ((number, 1), "this line has a no-break or wide space; type its spaces again".into());
+        return ((number, 1), "this line has a no-break or wide space; retype its spaces".into());
     }
     let message = error.render_with_formatter(&serde_saphyr::UserMessageFormatter);
     ((line, column), message.replace(&format!(" at line {line}, column {column}"), ""))

@@ -53,7 +53,7 @@ pub(crate) fn failure(error: &OpenError) -> Failure {
             message,
             format!(
                 "remove this node through another one with `stratavore cluster remove` and join again with an empty \
-                 directory; only if most voters are gone for good, take the one that got furthest: \
+                 directory; only if most voters are gone for good, use the most up-to-date node: \
                  `stratavored recover --accept-loss --lost-quorum --data-dir {}`",
                 dir.display()
             ),
@@ -73,7 +73,7 @@ pub(crate) fn failure(error: &OpenError) -> Failure {
         | OpenError::NewerCluster { .. }
         | OpenError::NotInitialized { .. }
         | OpenError::Timings(_) => Failure::saying(Code::Usage, message, ""),
-        OpenError::Core(_) => Failure::saying(Code::Fatal, message, "start it again; report it if it stays"),
+        OpenError::Core(_) => Failure::saying(Code::Fatal, message, "restart it; report it if it persists"),
         OpenError::Io { .. } => Failure::saying(
             Code::Fatal,
             message,

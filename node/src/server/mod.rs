@@ -118,7 +118,7 @@ impl Server {
         let (root, fatal_errors) = Tasks::root();
         let groups = Groups::below(&root);
         let history = History::new(&options.config)
-            .map_err(|error| Failure::generic("a metric of history is not valid", &error))?;
+            .map_err(|error| Failure::generic("a history metric is not valid", &error))?;
         let notifier = crate::notify::Notifier::new(options.config.web.origin());
         let services = (clock, history, notifier, (&options.config.sessions, data_dir.path()));
         let peer_access = (dialer, registry.clone());
@@ -167,8 +167,8 @@ impl Server {
         };
         Failure::saying(
             Code::Fatal,
-            format!("the node cannot go on: {reason}"),
-            "start it again; if the message names a file or a full disk, see to that first",
+            format!("the node cannot continue: {reason}"),
+            "start it again; if the message names a file or a full disk, fix that first",
         )
     }
 
@@ -197,7 +197,7 @@ impl Server {
         hand_over(&raft).await;
         for (name, group) in groups.in_order() {
             if !group.stop(STEP_GRACE).await {
-                tracing::debug!(group = name, "tasks did not end in time, they are left behind");
+                tracing::debug!(group = name, "some tasks did not end in time and are left behind");
             }
             // This group serves the agents' connections.
             if name == "link" {

@@ -42,7 +42,7 @@ pub(crate) async fn prepare(node: NodeId, raft: &Handle) {
     }
     tracing::info!(
         ?presence,
-        "this stop leaves no quorum: maintenance first, so that no runner ends by itself"
+        "this stop leaves no quorum: entering maintenance first, so that no runner stops itself"
     );
     let renew_ms = raft.read(|state| state.cluster().map_or(0, |cluster| cluster.lease.renew_ms));
     if !keep_maintenance_on(node, raft, Duration::from_millis(renew_ms) * RENEWAL_PERIODS).await {

@@ -134,7 +134,7 @@ impl Sessions {
                 return Ok(serde_json::to_vec(&mark.checkpoint).unwrap_or_default().into());
             }
         }
-        let message = format!("workdir_missing: no host has {}, nor has the store", session.spec.workdir);
+        let message = format!("workdir_missing: neither a host nor the store has {}", session.spec.workdir);
         let next = format!("send your tree along: stratavore launch {} --from .", session.project);
         Err(Rejected::new(Code::NoHost, message, next).into())
     }

@@ -32,7 +32,7 @@ impl Sessions {
         }
         let (session, person) = self.current_run(session_run)?;
         let resume_point =
-            session.resume_point.ok_or_else(|| ApiError::Internal("a joint was lost".into()))?;
+            session.resume_point.ok_or_else(|| ApiError::Internal("the resume point was lost".into()))?;
         let mut first_record = Vec::new();
         Record::Begin(Box::new(begin(&session, resume_point, &person))).write(&mut first_record);
         let journal = names::journal(&session.id.to_string(), session_run.number());
@@ -91,7 +91,7 @@ impl Sessions {
         });
         if last.map(|last| last.epoch) < expected_epoch && !(impatient && last.is_some()) {
             return retry_later(
-                "the store lacks the conversation; its last host or the archive has to bring it".into(),
+                "the store lacks the conversation; its last host or the archive has to supply it".into(),
             );
         }
         let Some(last) = last else { return Ok(None) };

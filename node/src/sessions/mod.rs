@@ -129,10 +129,10 @@ impl Sessions {
              delete sessions, raise it, or set sessions.archive"
         );
         let behind =
-            format!("node {node}: its store of sessions is catching up, and counts for no majority yet");
+            format!("node {node}: its session store is catching up and does not count toward a majority yet");
         let archive = |error| {
             format!(
-                "node {node}: {} bytes of sessions wait for the archive: {error}",
+                "node {node}: {} bytes of sessions are waiting to be archived: {error}",
                 status.unarchived_bytes
             )
         };

@@ -44,7 +44,7 @@ pub(crate) fn version(text: &str) -> Bytes {
 
 pub(crate) fn parse(text: &str) -> Result<PriceList, Rejected> {
     read(text).map_err(|why| {
-        let next = "write `date: 2026-01-31`, and below `models:` lines like `NAME: {input: 3, output: 15}`, in dollars for a million tokens";
+        let next = "write `date: 2026-01-31`, and below `models:` lines like `NAME: {input: 3, output: 15}`, in dollars per million tokens";
         let why: String = why.lines().next().unwrap_or_default().chars().take(300).collect();
         Rejected::bad_argument("text", format!("the price list cannot be used: {why}"), next)
     })

@@ -71,7 +71,7 @@ impl Site {
         if is_own_address || name(host(parts)).is_some_and(is_own_name) {
             return Ok(());
         }
-        let next = "use the address in web.url; a reverse proxy has to pass on the header Host";
+        let next = "use the address in web.url; a reverse proxy has to pass on the Host header";
         Err(Problem::new(
             Kind::PermissionDenied,
             "foreign_host",
@@ -129,7 +129,7 @@ fn no_longer_admitted() -> Problem {
     unauthenticated("this token or device is unknown, revoked or expired", LOGIN_HINT)
 }
 
-const LOGIN_HINT: &str = "browser: `stratavore ui`; telephone: `stratavore ui --phone`; program: `stratavore token create --role api --as ROLE`";
+const LOGIN_HINT: &str = "browser: `stratavore ui`; phone: `stratavore ui --phone`; program: `stratavore token create --role api --as ROLE`";
 
 impl Web {
     /// Authenticates a request. A token takes precedence over a certificate, so that a client that sends both acts as the token's user.
@@ -215,7 +215,7 @@ impl Web {
         }
         let Login { secret } = super::json::parse(body)?;
         let Some(site) = &self.site else {
-            return Err(unauthenticated("this port admits no browser by a link", LOGIN_HINT));
+            return Err(unauthenticated("login links do not work on this port", LOGIN_HINT));
         };
         let link_used_error = || {
             unauthenticated(

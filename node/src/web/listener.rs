@@ -66,7 +66,7 @@ impl Tls {
             self.read_at = Instant::now();
             match load(&self.files.0, &self.files.1) {
                 Ok(config) => self.config = config,
-                Err(error) => tracing::warn!("{error}; the certificate from before stays in use"),
+                Err(error) => tracing::warn!("{error}; the previous certificate stays in use"),
             }
         }
         self.config.clone().into()

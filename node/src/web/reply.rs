@@ -85,7 +85,7 @@ impl Problem {
 
     /// The error for a call that the node ended early, because it is stopping or the caller's roles have changed.
     pub(super) fn interrupted() -> Self {
-        let message = "the call was ended: the node stops, or your roles have changed";
+        let message = "the call was ended: the node is stopping, or your roles have changed";
         Self::new(Kind::Unavailable, "interrupted", message, "call again")
     }
 
@@ -97,7 +97,7 @@ impl Problem {
         let problem = Self::new(
             Kind::InvalidArgument,
             "unknown_method",
-            "this path has another method",
+            "this path does not accept that method",
             &format!("use {allow}"),
         );
         Self { status: StatusCode::METHOD_NOT_ALLOWED, allow, ..problem }

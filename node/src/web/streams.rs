@@ -176,8 +176,8 @@ impl Stream {
             let is_valid =
                 (16..=64).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_alphanumeric());
             if !is_valid || registry.channels.contains_key(&(key, name.clone())) {
-                let next = "take 16 to 64 random letters and digits, new for each stream";
-                return Err(Problem::bad_argument("channel", "this name of a channel cannot be used", next));
+                let next = "use 16 to 64 random letters and digits, new for each stream";
+                return Err(Problem::bad_argument("channel", "this channel name cannot be used", next));
             }
             registry.channels.insert((key, name.clone()), input.clone());
         }
@@ -281,7 +281,7 @@ impl Web {
         let invalid_id = |_| {
             Rejected::bad_argument(
                 "Last-Event-ID",
-                "this is no event's id",
+                "this is not an event id",
                 "send the last `id` of the stream",
             )
         };

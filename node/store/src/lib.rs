@@ -131,7 +131,7 @@ fn check_name(name: &str) -> Result<()> {
     }
     let shown: String = name.chars().take(140).collect();
     Err(Error::Invalid(format!(
-        "{shown:?} is no name for the store; use 1 to 128 characters of A-Za-z0-9._-"
+        "{shown:?} is not a valid name in the store; use 1 to 128 characters of A-Za-z0-9._-"
     )))
 }
 

@@ -28,7 +28,7 @@ impl Node {
         let node = self.clone();
         let calls =
             lock(&self.calls).entry(peer).or_insert_with(|| Arc::new(Semaphore::new(CALLS_MAX))).clone();
-        let silent = move |_| Error::Unavailable(format!("node {peer} does not answer in time"));
+        let silent = move |_| Error::Unavailable(format!("node {peer} did not answer in time"));
         async move {
             let deadline = Instant::now() + node.pace.call;
             let permit = timeout_at(deadline, calls.acquire_owned()).await.map_err(silent)?;

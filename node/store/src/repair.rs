@@ -58,8 +58,8 @@ impl Node {
             }
             if !self.disk.is_caught_up() && self.has_all(&voters, &reached) {
                 match self.work(|node| node.disk.mark_caught_up()).await {
-                    Ok(()) => tracing::info!("the store has caught up and counts for majorities"),
-                    Err(error) => tracing::warn!(%error, "the store has caught up but cannot note that"),
+                    Ok(()) => tracing::info!("the store has caught up and counts toward majorities"),
+                    Err(error) => tracing::warn!(%error, "the store has caught up but cannot record that"),
                 }
             }
             pause = f64::min(pause * 1.5, 0.5);
@@ -202,7 +202,7 @@ impl Node {
             let (has, next @ 1..) = write.await? else { return Ok(()) };
             chunk = self.ask(peer, Request::read(key, has, next)).await?.chunk;
             if chunk.bytes.is_empty() {
-                return Err(Error::Unavailable(format!("node {peer} no longer has {key} at {has}")));
+                return Err(Error::Unavailable(format!("node {peer} no longer has {key} at byte {has}")));
             }
         }
     }
@@ -215,7 +215,7 @@ impl Node {
                 self.ask_caught_up(peer, Request::write(key, theirs.base, Chunk::empty(theirs.end))).await?;
             match reply.state.end.offset >= theirs.end.offset {
                 true => Ok(()),
-                false => Err(Error::Unavailable(format!("node {peer} has less of {key}"))),
+                false => Err(Error::Unavailable(format!("node {peer} has a shorter copy of {key}"))),
             }
         };
         let key = key.clone();

@@ -123,7 +123,7 @@ impl Store {
         let causes: String =
             replies.into_iter().filter_map(Result::err).map(|why| format!(" ({why})")).collect();
         Err(Error::Unavailable(format!(
-            "the nodes that stay do not have all sessions yet{causes}; try again"
+            "the remaining nodes do not have all sessions yet{causes}; try again"
         )))
     }
 

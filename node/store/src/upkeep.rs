@@ -32,7 +32,7 @@ impl Node {
             }
             if round % 60 == 0 {
                 if let Some(key) = due.first() {
-                    tracing::warn!(%key, "the store cannot remove files; check the rights of its directory");
+                    tracing::warn!(%key, "the store cannot remove files; check its directory's permissions");
                 }
                 if let Err(error) = self.work(|node| node.disk.trim()).await {
                     tracing::warn!(%error, "the store cannot shorten its ledger");

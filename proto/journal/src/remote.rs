@@ -122,7 +122,7 @@ async fn send<R: Remote>(
         stalls += u32::from(length <= offset);
         if stalls > STALLS_MAX {
             return Err(
-                RemoteError(format!("the store does not keep what it is given of {}", key.file)).into()
+                RemoteError(format!("the store is not saving the data sent for {}", key.file)).into()
             );
         }
         offset = length;

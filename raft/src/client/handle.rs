@@ -311,7 +311,7 @@ impl Handle {
             tracing::warn!(%error, "the raft core did not end cleanly");
         }
         if let Err(error) = self.shared.log.close().await {
-            tracing::warn!(%error, "the log was not synced at the stop");
+            tracing::warn!(%error, "the log was not synced at shutdown");
         }
         let closed = [self.shared.log.closed(), self.shared.state.closed()];
         if Arc::strong_count(&self.shared) > 1 {

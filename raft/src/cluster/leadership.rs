@@ -156,7 +156,7 @@ impl Handle {
         &self,
         leadership: &mut watch::Receiver<Leadership>,
     ) -> Result<NodeId, TransferError> {
-        tracing::warn!("nobody took leadership over, leaving it to an election");
+        tracing::warn!("nobody took over leadership, leaving it to an election");
         let config = self.raft().runtime_config();
         config.heartbeat(false);
         let wait = Duration::from_millis(self.raft().config().election_timeout_max) * ELECTION_WAIT_TIMEOUTS;

@@ -91,7 +91,7 @@ async fn become_only_member(layout: &Layout, stores: Stores, me: NodeId) -> Resu
     let removed = stores.state.image().state.node(me).is_some_and(|node| node.removed);
     let own_member =
         membership.membership().get_node(&me.0).cloned().filter(|_| !removed).ok_or_else(|| {
-            OpenError::NotRecoverable(format!("node {me} is no member of this cluster: recover one that is"))
+            OpenError::NotRecoverable(format!("node {me} is not a cluster member: recover one that is"))
         })?;
     let others = membership.nodes().map(|(id, _)| NodeId(*id)).filter(|id| *id != me).collect();
     let close_signals = [stores.log.closed(), stores.state.closed()];

@@ -14,7 +14,7 @@ pub(crate) async fn run(raft: Raft, log: LogStore) {
     loop {
         // The index up to which entries must be purged. Only entries that a snapshot covers can be purged.
         let upto = log.wait_until_over_bound().await;
-        tracing::info!(upto, "the log has outgrown its bound and is purged");
+        tracing::info!(upto, "the log has outgrown its size limit and is being purged");
         if raft.trigger().snapshot().await.is_err() {
             return;
         }
@@ -23,14 +23,14 @@ pub(crate) async fn run(raft: Raft, log: LogStore) {
         if let Err(error) =
             wait.metrics(|metrics| is_far_enough(metrics.snapshot), "a snapshot to purge behind").await
         {
-            tracing::warn!(%error, "the log stays above its bound for now");
+            tracing::warn!(%error, "the log stays above its size limit for now");
             continue;
         }
         if raft.trigger().purge_log(upto).await.is_err() {
             return;
         }
         if let Err(error) = wait.metrics(|metrics| is_far_enough(metrics.purged), "the purge").await {
-            tracing::warn!(%error, "the log stays above its bound for now");
+            tracing::warn!(%error, "the log stays above its size limit for now");
         }
     }
 }

@@ -356,7 +356,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 let index = entry.log_id.index();
                 if previous.is_some_and(|previous| previous.index() + 1 != index) {
                     return Err(io::Error::other(format!(
-                        "append of entry {index} behind {} would leave a hole",
+                        "append of entry {index} after {} would leave a hole",
                         previous.next_index() - 1
                     )));
                 }

@@ -208,7 +208,7 @@ fn read_row(item: Item) -> io::Result<model::Row> {
     let (key, value) = item.map_err(to_io)?;
     let row = decode_row(&value)?;
     if row_key(&row.key()) != *key {
-        return Err(invalid(format!("a row of {:?} lies under another key", row.table())));
+        return Err(invalid(format!("a row of {:?} is stored under the wrong key", row.table())));
     }
     Ok(row)
 }
@@ -217,7 +217,7 @@ fn read_row(item: Item) -> io::Result<model::Row> {
 fn open_digest(value: &[u8]) -> io::Result<[u8; 32]> {
     let record = codec::open(Cell::Digest as u64, value)
         .map_err(|error| invalid(format!("cell {:?}: {error}", Cell::Digest)))?;
-    record.body.try_into().map_err(|_| invalid("a digest has 32 bytes".into()))
+    record.body.try_into().map_err(|_| invalid("a digest must be 32 bytes".into()))
 }
 
 fn altered_rows_message(path: &Path) -> String {

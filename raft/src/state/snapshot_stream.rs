@@ -145,7 +145,7 @@ pub(crate) async fn receive(
     mut parts: Streaming<pb::SnapshotRequest>,
 ) -> Result<Received, Status> {
     let Some(Part::Header(header)) = next(&mut parts).await? else {
-        return Err(Status::invalid_argument("a snapshot begins with its header"));
+        return Err(Status::invalid_argument("a snapshot must begin with its header"));
     };
     let mut writer = Writer::begin(store.layout(), store.identity(), header)?;
     loop {
@@ -293,7 +293,7 @@ impl Writer {
         if let Some(digest) = &self.digest
             && self.db.digest_of_rows()? != digest.as_ref()
         {
-            return Err(wrong("the snapshot's rows do not have its digest: the sender's state was altered"));
+            return Err(wrong("the snapshot's rows do not match its digest: the sender's state was altered"));
         }
         let sync_to_disk = true;
         self.db.db()?.flush_wal(sync_to_disk).map_err(to_io)?;

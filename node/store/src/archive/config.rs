@@ -136,7 +136,7 @@ impl ArchiveConfig {
         }
         let refused = cause.contains("403 Forbidden") || cause.contains("401 Unauthorized");
         let (what, next) = match refused {
-            true => ("refuses the login", "check its access key and that key's rights"),
+            true => ("refuses the login", "check its access key and that key's permissions"),
             false => ("cannot be used", "check that it exists and can be reached"),
         };
         Error::Unavailable(format!("the archive {} {what}: {cause:.500}; {next}", self.url))

@@ -93,7 +93,7 @@ impl Node {
             return Ok(());
         }
         Err(Error::Conflict(format!(
-            "the archive has other bytes of {key}; give each cluster a prefix of its own"
+            "the archive has different data for {key}; give each cluster a prefix of its own"
         )))
     }
 }

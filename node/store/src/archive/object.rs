@@ -49,7 +49,7 @@ impl Object {
         let mut body = zstd::bulk::compress(&chunk.bytes, 3)?;
         let nonce = RandomizedNonceKey::new(&AES_256_GCM, secret)
             .and_then(|cipher| cipher.seal_in_place_append_tag(Aad::from(label(key, start, end)), &mut body))
-            .map_err(|_| Error::Io(format!("{key} could not be encrypted; it is tried again")))?;
+            .map_err(|_| Error::Io(format!("{key} could not be encrypted; it will be retried")))?;
         let bytes = [&head(secret)[..], nonce.as_ref(), &body].concat();
         Ok((Self { start, end, size: bytes.len() as u64 }, bytes))
     }

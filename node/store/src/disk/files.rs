@@ -209,7 +209,7 @@ impl Disk {
 }
 
 pub(crate) fn conflict(key: &Key) -> Error {
-    Error::Conflict(format!("{key} already has other bytes at this place; write these under a new name"))
+    Error::Conflict(format!("{key} already has different bytes at this offset; write these under a new name"))
 }
 
 /// Adds to the catalog the stream lengths that a missing or damaged ledger lacks, by scanning the files.

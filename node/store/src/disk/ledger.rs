@@ -71,7 +71,7 @@ impl Ledger {
             line.clear();
         }
         if damaged {
-            tracing::warn!(path = %ledger.path.display(), "damaged; this node catches up before it counts again");
+            tracing::warn!(path = %ledger.path.display(), "the ledger is damaged; this node must catch up");
             catalog.whole = false;
         }
         ledger.file = Some(Arc::new(file));

@@ -189,7 +189,7 @@ impl Disk {
             return Ok(());
         }
         Err(Error::Full(format!(
-            "the file system of {} has {} MiB free, which are kept for the cluster's log; make room there",
+            "the file system of {} has only {} MiB free, reserved for the cluster's log; make room there",
             self.dir.display(),
             free >> 20
         )))

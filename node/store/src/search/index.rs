@@ -48,7 +48,7 @@ impl Index {
         crate::disk::make_dir(dir)?;
         let index = tantivy::Index::open_or_create(MmapDirectory::open(dir)?, schema())?;
         if !index.validate_checksum()?.is_empty() {
-            return Err(TantivyError::InternalError("a file does not have its checksum".into()));
+            return Err(TantivyError::InternalError("a file does not match its checksum".into()));
         }
         let reader = index.reader_builder().reload_policy(ReloadPolicy::Manual).try_into()?;
         // `changed` starts as true, so that the first commit resumes removals that a shutdown interrupted.

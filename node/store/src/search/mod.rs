@@ -72,7 +72,7 @@ fn id_of(key: &Key) -> u64 {
 }
 
 fn failure(error: tantivy::TantivyError) -> Error {
-    Error::Io(format!("the search index has failed: {error}; it is built anew, so try again later"))
+    Error::Io(format!("the search index has failed: {error}; it is being rebuilt, so try again later"))
 }
 
 impl Node {
@@ -117,7 +117,7 @@ impl Node {
                 tokio::try_join!(self.lane(Lane::Local).boxed(), self.lane(Lane::Archived).boxed())
             };
             if let Err(error) = following.await {
-                tracing::warn!(%error, "building the search index anew");
+                tracing::warn!(%error, "rebuilding the search index");
             }
             self.rest(pause).await;
             pause = f64::min(pause * 2.0, 60.0);

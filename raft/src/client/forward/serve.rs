@@ -140,7 +140,7 @@ fn check_sender(from: NodeId, entry: &Entry) -> Result<(), String> {
     if is_allowed {
         return Ok(());
     }
-    Err(format!("node {from} may not speak for {}, it brought {}", entry.actor, entry.command.name()))
+    Err(format!("node {from} may not act for {}, but forwarded {}", entry.actor, entry.command.name()))
 }
 
 /// Answers a forwarded read with the log index that node `from` must have applied before it reads its own state.
