@@ -125,11 +125,11 @@ fn refusal(state: &State, backlog: Backlog) -> Rejected {
     let (place, component) =
         if without_postgres { ("RabbitMQ", "messaging") } else { ("Postgres", "database") };
     let message = format!(
-        "{} % of the event log is filled with events that {place} does not have yet, and more would have no room",
+        "{} % of the event log is filled with events that {place} does not have yet, so there is no room for more",
         backlog.percent()
     );
     let advice = format!(
-        "bring {place} back (`stratavore health {component}` says what is wrong), or give the oldest events up with `stratavore history drop`"
+        "bring {place} back (`stratavore health {component}` says what is wrong), or discard the oldest events with `stratavore history drop`"
     );
     Rejected::new(Code::HistoryBacklog, message, advice)
 }

@@ -87,10 +87,10 @@ pub(crate) fn users_max(cluster: Option<&ClusterRecord>) -> usize {
 /// Checks that the cluster may have this many live runners, which are those that have not ended.
 pub(crate) fn check_live(state: &State, runners: usize) -> Result<(), Rejected> {
     let (max, next) = match state.is_at(VERSION_6) {
-        true => (RUNNERS_LIVE_MAX, "wait until some end"),
+        true => (RUNNERS_LIVE_MAX, "wait until some runners end"),
         false => (
             RUNNERS_LIVE_MAX_BEFORE,
-            "wait until some end; more is possible after `stratavore cluster finalize`",
+            "wait until some runners end; the limit rises after `stratavore cluster finalize`",
         ),
     };
     if runners <= max {
@@ -149,7 +149,7 @@ fn check_size(state: &State, field: &str, what: &str, size: usize, max: usize) -
         return Ok(());
     }
     let more =
-        if state.is_at(VERSION_6) { "" } else { "; more is possible after `stratavore cluster finalize`" };
+        if state.is_at(VERSION_6) { "" } else { "; the limit rises after `stratavore cluster finalize`" };
     let next = format!("put large input into a file, and pass its name{more}");
     Err(Rejected::bad_argument(field, format!("{what} is {size}, more than {max}"), next))
 }
@@ -164,7 +164,7 @@ pub(crate) fn is_label_text(text: &str) -> bool {
 pub(crate) fn check_labels(field: &str, labels: &Labels) -> Result<(), Rejected> {
     let next = "labels are KEY=VALUE of letters, digits and - _ . /, at most 63 characters each";
     if labels.len() > LABELS_MAX {
-        let message = format!("{} labels are more than {LABELS_MAX}", labels.len());
+        let message = format!("{} labels exceed the limit of {LABELS_MAX}", labels.len());
         return Err(Rejected::bad_argument(field, message, next));
     }
     match labels.iter().find(|(key, value)| key.is_empty() || !is_label_text(key) || !is_label_text(value)) {
@@ -215,7 +215,7 @@ pub(crate) fn check_spec(state: &State, spec: &RunnerSpec) -> Result<(), Rejecte
     check_path("spec.workdir", &spec.workdir)?;
     check_labels("spec.labels", &spec.labels)?;
     if spec.slots > SLOTS_MAX {
-        let message = format!("{} slots are more than {SLOTS_MAX}", spec.slots);
+        let message = format!("{} slots exceed the limit of {SLOTS_MAX}", spec.slots);
         return Err(Rejected::bad_argument("spec.slots", message, "ask for fewer slots"));
     }
     if spec.god.len() > GOD_BYTES_MAX {
@@ -247,7 +247,7 @@ pub(crate) fn check_hold(spec: &RunnerSpec, cluster: &ClusterRecord) -> Result<(
     if spec.hold_ms != 0 && !(lease.ttl_ms..=lease.hold_max_ms).contains(&spec.hold_ms) {
         let (hold, ttl, max) = (spec.hold_ms, lease.ttl_ms, lease.hold_max_ms);
         let message = format!("a hold of {hold} ms is not between the lease, {ttl} ms, and {max} ms");
-        return Err(Rejected::bad_argument("spec.hold_ms", message, "choose one between, or leave it out"));
+        return Err(Rejected::bad_argument("spec.hold_ms", message, "choose one in that range, or omit it"));
     }
     Ok(())
 }

@@ -28,7 +28,7 @@ impl Parent {
         let own = runner.spec.session.as_ref().map(|session| session.id);
         let sessions: Vec<_> = own.into_iter().chain(runner.spec.ancestors().iter().copied()).collect();
         if sessions.len() > DEPTH_MAX {
-            let message = format!("sessions that agents start are nested {DEPTH_MAX} deep at most");
+            let message = format!("sessions that agents start can be nested at most {DEPTH_MAX} deep");
             return Err(Rejected::new(Code::NotAllowed, message, "do the work in this session"));
         }
         Ok(Self { runner: runner.id, sessions })

@@ -297,6 +297,6 @@ pub(crate) fn check_amount(resource: Resource, amount: u64) -> Result<(), Reject
         return Ok(());
     }
     let [least, most] = [least, most].map(|bound| resource.show(bound.into()));
-    let message = format!("the quota {} is between {least} and {most}", resource.name());
-    Err(Rejected::bad_argument(resource.name(), message, "choose an amount between"))
+    let message = format!("the quota {} must be between {least} and {most}", resource.name());
+    Err(Rejected::bad_argument(resource.name(), message, "choose an amount in that range"))
 }

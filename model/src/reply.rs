@@ -186,7 +186,7 @@ impl Rejected {
     pub fn internal_error() -> Self {
         Self::new(
             Code::InternalError,
-            "the command hit a defect of the program; nothing was changed",
+            "the command hit a bug in Stratavore; nothing was changed",
             "look for system.alert in `stratavore events`, report it, and try another way",
         )
     }

@@ -277,7 +277,7 @@ impl SessionRecord {
         Err(if self.shown_state(state) == "lost" {
             let message = format!("session {name} may still run: its host does not answer");
             let next = format!(
-                "wait for the host; or `stratavore fork {name}` goes on now from the last checkpoint; or \
+                "wait for the host; or `stratavore fork {name}` continues now from the last checkpoint; or \
                  `stratavore runners declare-dead {id}`, though the old process may still spend and push"
             );
             Rejected::new(Code::RunnerUnsettled, message, next)
@@ -318,7 +318,7 @@ pub fn resolve<'a>(state: &'a State, text: &str) -> Result<&'a SessionRecord, Re
     match (matching.next(), matching.next()) {
         (Some(only), None) => Ok(only),
         (Some(one), Some(other)) => {
-            let message = format!("{text} is the beginning of sessions {} and {}", one.id, other.id);
+            let message = format!("{text} matches both sessions {} and {}", one.id, other.id);
             Err(Rejected::new(Code::RunnerAmbiguous, message, "type more of the id"))
         }
         (None, _) => Err(not_found(&text)),

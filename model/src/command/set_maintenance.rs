@@ -48,8 +48,8 @@ impl CommandHandler for SetMaintenance {
             return Err(Rejected::new(Code::NotInitialized, "there is no cluster here yet", ""));
         };
         if self.for_ms > MAINTENANCE_MS_MAX {
-            let message = format!("{} ms are more than {MAINTENANCE_MS_MAX}", self.for_ms);
-            return Err(Rejected::bad_argument("for_ms", message, "ask for 30m or less, again if need be"));
+            let message = format!("{} ms is over the limit of {MAINTENANCE_MS_MAX} ms", self.for_ms);
+            return Err(Rejected::bad_argument("for_ms", message, "ask for 30m or less; repeat if needed"));
         }
         let now = tx.now();
         let automatic = matches!(tx.actor, Actor::Node(_));

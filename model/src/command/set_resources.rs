@@ -80,6 +80,6 @@ fn format_amounts(amounts: &Amounts) -> impl Iterator<Item = String> {
 
 fn name_in_use(name: &str, whose: &str) -> Rejected {
     let message =
-        format!("{name} is a resource of {whose}; a name counts either for hosts or for the cluster");
+        format!("{name} is a resource of {whose}; the hosts and the cluster cannot use the same name");
     Rejected::bad_argument("amounts", message, format!("choose another name, or first set {name}=0 there"))
 }

@@ -84,7 +84,7 @@ pub(super) fn store_roles(tx: &mut Tx<'_>, user: UserRecord, roles: Roles) -> Re
             .users()
             .any(|other| other.name != user.name && is_admin(other.roles()) && other.is_present(state))
         {
-            let next = "make somebody else one first: `stratavore users set USER --as admin`";
+            let next = "make somebody else an admin first: `stratavore users set USER --as admin`";
             return Err(Rejected::new(Code::LastAdmin, format!("{} is the last admin", user.name), next));
         }
         // Revoke the join tokens and API tokens that the former admin created, since one of them could give the rights back.

@@ -48,7 +48,7 @@ impl CommandHandler for SetSecret {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         if !self.has_valid_name() {
-            let message = "the name of a secret has letters, digits and _, and begins with no digit";
+            let message = "a secret's name may have only letters, digits and _, and no digit first";
             return Err(Rejected::bad_argument("name", message, "for example ANTHROPIC_API_KEY"));
         }
         if let Some(project) = &self.project {
@@ -65,7 +65,7 @@ impl CommandHandler for SetSecret {
             return Ok(Success::done(Reply::Done));
         };
         if !std::str::from_utf8(value.reveal()).is_ok_and(|text| !text.is_empty() && !text.contains('\0')) {
-            return Err(Rejected::bad_argument("value", "the value is empty or no text", "give it again"));
+            return Err(Rejected::bad_argument("value", "the value is empty or not text", "give it again"));
         }
         tx.put(SecretRecord { holder: holder.clone(), name, secret_value: value, set_at: tx.now() }.into());
         let all = tx.state().secrets_of(holder.clone());

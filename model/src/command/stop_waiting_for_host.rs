@@ -45,8 +45,8 @@ impl CommandHandler for StopWaitingForHost {
         // After the longest hold that any runner can have, every `stop` runner of the host has stopped.
         let longest = tx.state().cluster().map_or(u64::MAX, |cluster| cluster.lease.hold_max_ms);
         if !waited_enough(longest, self.waited_ms) {
-            let message = format!("host {} was waited for {} ms of {longest}", host.name, self.waited_ms);
-            return Err(Rejected::new(Code::NotCoverable, message, "the leader waits on by itself"));
+            let message = format!("host {}: waited only {} of {longest} ms", host.name, self.waited_ms);
+            return Err(Rejected::new(Code::NotCoverable, message, "the leader keeps waiting"));
         }
         tx.host_event(EventKind::HostWaitEnded, &host, "");
         tx.put_host(HostRecord { unlisted: false, ..host });

@@ -176,7 +176,7 @@ fn qualify_group(group: &Group, project: &ProjectName) -> Result<Group, Rejected
     let name = group.as_str().strip_prefix(&prefix).unwrap_or_else(|| group.as_str());
     if name.is_empty() || name.contains('/') || !is_label_text(name) {
         let message = format!("{:?} is no name for a group of project {project}", truncate_text(name));
-        return Err(Rejected::bad_argument(FIELD, message, "use letters, digits and - _ ., at most 63"));
+        return Err(Rejected::bad_argument(FIELD, message, "use 1 to 63 letters, digits and - _ ."));
     }
     Ok(Group::named(prefix + name))
 }
@@ -228,7 +228,7 @@ pub(crate) fn check_names<'a>(
 pub(crate) fn check_amounts(field: &str, amounts: &Amounts) -> Result<(), Rejected> {
     check_names(field, amounts.keys())?;
     if let Some(name) = amounts.keys().find(|name| ["slots", "cpu", "memory"].contains(&name.as_str())) {
-        let message = format!("{name} is counted already");
+        let message = format!("{name} is a built-in resource");
         return Err(Rejected::bad_argument(field, message, format!("ask for it with `launch --{name}`")));
     }
     match amounts.iter().find(|(_, amount)| **amount > AMOUNT_MAX) {

@@ -67,7 +67,7 @@ pub(super) fn check(spec: &RunnerSpec) -> Result<(), Rejected> {
         return Err(Rejected::bad_argument("spec.token_limit", message, "launch claude or codex"));
     }
     if spec.token_limit.max(spec.file.as_ref().map_or(0, |file| file.tokens_per_day)) > AMOUNT_MAX {
-        let message = format!("a limit has at most {AMOUNT_MAX} tokens");
+        let message = format!("a limit can be at most {AMOUNT_MAX} tokens");
         return Err(Rejected::bad_argument("spec.token_limit", message, "for no limit leave it out"));
     }
     let Some(file) = &spec.file else { return Ok(()) };
@@ -76,7 +76,7 @@ pub(super) fn check(spec: &RunnerSpec) -> Result<(), Rejected> {
     };
     let is_line = |text: &String| text.len() <= TEXT_BYTES_MAX && !text.contains(char::is_control);
     if !is_line(&file.description) || !is_line(&file.model) {
-        let why = format!("description and model are one line of {TEXT_BYTES_MAX} bytes at most");
+        let why = format!("description and model must each be one line of at most {TEXT_BYTES_MAX} bytes");
         return Err(bad_file(&why));
     }
     Resource::ALL

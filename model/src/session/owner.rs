@@ -55,7 +55,7 @@ pub(crate) fn complete(
         let session = known_session(state, wanted.id)?;
         session.check_no_owner(state)?;
         if session.project != *project {
-            let message = format!("session {} is of project {}", session.name, session.project);
+            let message = format!("session {} belongs to project {}", session.name, session.project);
             return Err(Rejected::bad_argument("project", message, "resume it there"));
         }
         wanted.origin = session.spec.session.as_ref().and_then(|before| before.origin.clone());

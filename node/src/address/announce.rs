@@ -130,7 +130,7 @@ impl Announce {
             match tokio::time::timeout(PEER_TIMEOUT, client.announce(request.clone())).await {
                 Ok(Ok(answer)) => self.registry.add_reported_keys(answer.into_inner().trusted),
                 Ok(Err(error)) => {
-                    tracing::debug!(node = %other, %error, "it did not pass on where this node is");
+                    tracing::debug!(node = %other, %error, "the peer did not pass on this node's addresses");
                 }
                 Err(_) => {}
             }

@@ -91,7 +91,7 @@ pub(crate) struct Binds {
 pub(crate) async fn binds(config: &Config, host: &str, ports: Ports) -> Result<Binds, Failure> {
     let prometheus = &config.metrics.prometheus;
     if prometheus.listen.parse::<IpAddr>().is_err() {
-        let message = format!("metrics.prometheus.listen: {:?} is no address", prometheus.listen);
+        let message = format!("metrics.prometheus.listen: {:?} is not an IP address", prometheus.listen);
         return Err(Failure::saying(Code::Usage, message, ""));
     }
     let ip = listen::own_address(config.daemon.listen.as_deref().unwrap_or(host)).await?;

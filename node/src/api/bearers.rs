@@ -115,7 +115,7 @@ impl Api {
         if self.raft.read(|state| state.key(&key).is_some_and(|key| key.bearer.is_none())) {
             return Ok(());
         }
-        let message = "a token or a device cannot make further ones";
+        let message = "a token or a device cannot create tokens or device links";
         Err(Rejected::new(Code::NotAllowed, message, "use `stratavore` on a machine where you are logged in"))
     }
 
@@ -179,7 +179,7 @@ impl Api {
         self.require_certificate(who.spki())?;
         let Some(url) = self.web_origin.clone() else {
             let next = "set web.listen and web.url in a node's configuration and restart it (docs/web.md)";
-            return Err(Rejected::new(Code::WebOff, "this node knows no address for telephones", next).into());
+            return Err(Rejected::new(Code::WebOff, "this node has no web address for devices", next).into());
         };
         // Without roles, the command creates a link. `ttl_ms` applies only to tokens.
         let command = CreateBearer { key, roles: None, ttl_ms: 0, name: request.name };

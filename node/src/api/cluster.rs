@@ -350,7 +350,7 @@ fn backlog_alarm(state: &State) -> Option<String> {
     };
     Some(format!(
         "history_backlog: {} % of the event log is filled with events that Postgres or RabbitMQ does not have yet, {what} \
-         (`stratavore health` says what they wait for, `stratavore history drop` gives the oldest up)",
+         (`stratavore health` says what they wait for, `stratavore history drop` discards the oldest)",
         backlog.percent()
     ))
 }

@@ -109,7 +109,7 @@ impl From<ApiError> for Refusal {
     }
 }
 
-const CHECK_OUTCOME_HINT: &str = "look the object up, or retry with the same request id";
+const CHECK_OUTCOME_HINT: &str = "check whether it took effect, or retry with the same request id";
 const OTHER_NODE_HINT: &str = "retry in a moment, or name another node with --cluster HOST:PORT";
 
 fn refusal(error: ApiError) -> Refusal {
@@ -145,7 +145,7 @@ fn refusal(error: ApiError) -> Refusal {
             Kind::FailedPrecondition,
             "index_not_applied",
             text,
-            "leave out --at, or take the index of `stratavore status`",
+            "leave out --at, or use the index shown by `stratavore status`",
         ),
         ApiError::Denied(_) => Refusal::new(
             Kind::PermissionDenied,
@@ -231,7 +231,7 @@ fn from_transfer(error: &TransferError, text: String) -> Refusal {
             Kind::DeadlineExceeded,
             "outcome_unknown",
             text,
-            "look at `stratavore cluster status` who leads now",
+            "run `stratavore cluster status` to see who leads now",
         ),
     }
 }

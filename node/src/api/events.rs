@@ -48,7 +48,7 @@ impl Api {
 /// a pattern.
 pub(super) fn check_types(patterns: &[String], can_fit: fn(&String) -> bool) -> Result<(), Rejected> {
     if patterns.len() > TYPES_MAX {
-        let message = format!("{} types, at most {TYPES_MAX} are possible", patterns.len());
+        let message = format!("{} event types exceed the limit of {TYPES_MAX}", patterns.len());
         return Err(Rejected::bad_argument("types", message, "use a prefix such as 'runner.*'"));
     }
     let Some(unknown) = patterns.iter().find(|pattern| !can_fit(pattern)) else { return Ok(()) };

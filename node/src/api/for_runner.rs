@@ -94,7 +94,7 @@ impl RunnerCaller {
             ));
         }
         if !requested.env.is_empty() || !requested.workdir.is_empty() {
-            return Err(needs_login("choose variables or a directory"));
+            return Err(needs_login("set environment variables or a working directory"));
         }
         // `origin` is where the session's first files come from. Only a fresh upload (a seed) is allowed, not another session.
         if session_spec.origin.as_ref().is_some_and(|origin| !origin.scope.starts_with(names::SEED)) {
@@ -195,7 +195,7 @@ impl Api {
             id.parse::<RunnerId>().ok().and_then(|id| self.raft.read(|state| state.runner(id).cloned()));
         let runner = found.filter(runs_there).ok_or_else(|| {
             let message = "this runner has ended, is being stopped, or has been started again since";
-            Rejected::new(Code::NotAllowed, message, "only a runner that lives acts without a login")
+            Rejected::new(Code::NotAllowed, message, "only a live runner may act without a login")
         })?;
         // The hash of the key (`spki`) is left zero, since none of the calls for runners uses it.
         let person = Peer { actor: runner.created_by.clone(), spki: [0; 32] };

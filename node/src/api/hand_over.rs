@@ -91,7 +91,7 @@ fn check_odd_voters_remain(
         return Ok(());
     }
     let message = format!(
-        "{remaining} voters would be left, which survive no more failures than {}, so one would lose its vote",
+        "{remaining} voters would be left, which tolerate no more failures than {} would, so one would lose its vote",
         remaining - 1
     );
     let advice = "let another node join first (stratavore token create --role node), or give --allow-even";

@@ -106,7 +106,7 @@ impl Api {
         if !(1..=usize::from(u8::MAX)).contains(&queue.len()) {
             return Err(Rejected::bad_argument(
                 "queue",
-                "the name of a queue has 1 to 255 bytes",
+                "a queue name must be 1 to 255 bytes long",
                 "see `rabbitmqctl list_queues`",
             )
             .into());
@@ -224,7 +224,7 @@ impl Api {
             component.set_health(Health::Bad);
             component.message =
                 format!("node {} has the section {}, and the leader does not", self.node, component.name);
-            "give every node the same settings; nothing gets there until a node that has them leads"
+            "give every node the same settings; nothing is exported until a node that has them leads"
                 .clone_into(&mut component.next);
         }
     }

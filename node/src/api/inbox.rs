@@ -73,7 +73,7 @@ fn check_length(field: &str, text: &str) -> Result<(), Rejected> {
     if text.len() <= QUESTION_BYTES_MAX {
         return Ok(());
     }
-    let message = format!("{field} has {} bytes, and at most {QUESTION_BYTES_MAX} are possible", text.len());
+    let message = format!("{field} is {} bytes long; the limit is {QUESTION_BYTES_MAX}", text.len());
     Err(Rejected::bad_argument(field, message, "shorten it"))
 }
 
@@ -134,7 +134,7 @@ impl Api {
             who.require(state, Some(&row.project)).map(|()| row.clone())
         })?;
         let fetched = match row.closed {
-            Some(_) => Err("its host keeps a question only while it waits".to_owned()),
+            Some(_) => Err("its host keeps a question only while it is open".to_owned()),
             None => {
                 match tokio::time::timeout(HOST_TIMEOUT, Box::pin(self.fetch_from_host(&who, &row))).await {
                     Ok(fetched) => fetched.map_err(|error| error.to_string()),

@@ -21,7 +21,7 @@ const TEST_BYTES_MAX: usize = 2000;
 fn user_name<P>(who: &Authorized<P>) -> Result<&UserName, ApiError> {
     match who.actor() {
         Actor::User(name) => Ok(name),
-        other => Err(ApiError::Denied(format!("{other} is no person, and has no channels"))),
+        other => Err(ApiError::Denied(format!("{other} is not a person, so it has no channels"))),
     }
 }
 

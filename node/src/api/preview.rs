@@ -31,7 +31,7 @@ impl Api {
         if launches.len().max(creates.len()) > LAUNCHES_MAX || runners > RUNNERS_MAX {
             let message =
                 format!("a dry run takes at most {LAUNCHES_MAX} launches with {RUNNERS_MAX} runners");
-            return Err(Rejected::bad_argument("launches", message, "try a part of them").into());
+            return Err(Rejected::bad_argument("launches", message, "try fewer at a time").into());
         }
         let mut commands: Vec<_> =
             creates.into_iter().map(command::create_project).collect::<Result<_, _>>()?;

@@ -51,7 +51,7 @@ impl Api {
             _ => cron::next(&cron, &time_zone, self.raft.read(|state| self.time(state)))?,
         };
         let first_at = first_at.ok_or_else(|| {
-            Rejected::bad_argument("cron", "no day to come fits that cron pattern", "check its day and month")
+            Rejected::bad_argument("cron", "no future date fits that cron pattern", "check its day and month")
         })?;
         let request_id = std::mem::take(&mut launch.request_id);
         let notes = self.prepare_launch(&who, &mut launch).await?;

@@ -53,7 +53,7 @@ impl Api {
             let next = format!("use one of {}, {FOUND}", STATES.join(", "));
             return Err(Rejected::bad_argument(
                 "states",
-                format!("{invalid:?} is no state of a session"),
+                format!("{invalid:?} is not a valid session state"),
                 next,
             )
             .into());

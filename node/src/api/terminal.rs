@@ -229,7 +229,7 @@ fn check_input_size(request: &SendInputRequest) -> Result<(), Rejected> {
     if request.data.len() <= INPUT_BYTES_MAX {
         return Ok(());
     }
-    let message = format!("{} bytes of input, at most {INPUT_BYTES_MAX} are possible", request.data.len());
+    let message = format!("the input is {} bytes long; the limit is {INPUT_BYTES_MAX}", request.data.len());
     Err(Rejected::bad_argument("data", message, "send it in several pieces"))
 }
 
@@ -448,7 +448,7 @@ impl From<RelayError> for ApiError {
             "not_found" => (Code::RunnerNotFound, "look at `stratavore describe` for its state"),
             "driver_taken" => (Code::DriverTaken, "watch with --observe, or take over with --steal"),
             "ended" => (Code::RunnerEnded, "read its output with `stratavore logs`"),
-            "not_allowed" => (Code::NotAllowed, "ask for a user that is not removed"),
+            "not_allowed" => (Code::NotAllowed, "log in as a user who has not been removed"),
             "too_many" => (Code::TooMany, "close some `logs -f`, attaches or forwards to that host"),
             "session" => (Code::HostRefused, "look at `stratavore sessions show`"),
             "no_terminal" => (Code::NoTerminal, "read its output with `stratavore logs`"),

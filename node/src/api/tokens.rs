@@ -56,7 +56,7 @@ fn ca_is_changing(state: &State, now: Millis) -> bool {
 /// The error for an old client that puts the first CA's fingerprint into every token. After a change of CA, such a token would be
 /// accepted only by the removed node, which would learn the token's secret.
 fn client_too_old() -> Rejected {
-    let message = "this program would put the cluster's first CA into the token, and there is another one since a node was \
+    let message = "this program would put the cluster's first CA into the token, but that CA was replaced when a node was \
                    removed";
     Rejected::new(Code::VersionTooOld, message, "install the version that the nodes run")
 }

@@ -61,7 +61,7 @@ impl Daemon {
         let mut problems = self.ports_in_conflict();
         if let Some(listen) = self.listen.as_ref().filter(|listen| !is_host(listen)) {
             let message =
-                format!("{listen:?} is no address or host name; write it without a port, like 0.0.0.0");
+                format!("{listen:?} is not an address or host name; write it without a port, like 0.0.0.0");
             problems.push(Problem::new("daemon.listen", message));
         }
         let intervals = [

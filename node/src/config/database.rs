@@ -78,7 +78,7 @@ impl Postgresql {
         .flatten()
         .collect();
         if self.port == 0 {
-            problems.push(Problem::new("database.postgresql.port", "0 is no port"));
+            problems.push(Problem::new("database.postgresql.port", "0 is not a valid port"));
         }
         problems
     }

@@ -80,7 +80,7 @@ impl Rabbitmq {
             }
         };
         check("messaging.rabbitmq.host", !host.is_empty(), "it is empty");
-        check("messaging.rabbitmq.port", self.port != 0, "0 is no port");
+        check("messaging.rabbitmq.port", self.port != 0, "0 is not a valid port");
         check("messaging.rabbitmq.user", !self.user.is_empty(), "it is empty");
         check(
             "messaging.rabbitmq.ca_file",

@@ -73,7 +73,7 @@ impl Sessions {
 
     pub(crate) fn validate(&self) -> Vec<Problem> {
         let bad_duration =
-            |key, text: &str| Problem::new(key, format!("{text:?} is no length of time like 10m or 90d"));
+            |key, text: &str| Problem::new(key, format!("{text:?} is not a duration like 10m or 90d"));
         let too_small =
             || Problem::new("sessions.bytes_max", format!("{} is less than {BYTES_MIN}", self.bytes_max));
         let archive_error = self.archive().and_then(|archive| archive.check().err());

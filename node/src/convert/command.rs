@@ -56,7 +56,7 @@ pub(crate) fn launch_of(request: v1::LaunchRunnersRequest) -> Result<Launch, Rej
     if count > LAUNCH_COUNT_MAX {
         return Err(Rejected::bad_argument(
             "count",
-            format!("{count} runners in one launch, at most {LAUNCH_COUNT_MAX} are possible"),
+            format!("{count} runners exceed the limit of {LAUNCH_COUNT_MAX} per launch"),
             "launch them in several steps",
         ));
     }
@@ -74,7 +74,7 @@ pub(crate) fn launch_of(request: v1::LaunchRunnersRequest) -> Result<Launch, Rej
 /// several, each has a number appended.
 fn runner_name(name: &str, count: usize) -> Result<Option<RunnerName>, Rejected> {
     if name == "all" && count == 1 {
-        let message = "a runner cannot have the name \"all\": to kill, that word means every runner";
+        let message = "a runner cannot have the name \"all\": `kill` takes that word to mean every runner";
         return Err(Rejected::bad_argument("name", message, "choose another --name"));
     }
     id::parse_optional("name", name)

@@ -41,6 +41,6 @@ pub(crate) fn roles_of(message: &v1::Roles) -> Result<Roles, Rejected> {
 /// Parses the name of a role.
 pub(crate) fn role_of(word: &str) -> Result<UserRole, Rejected> {
     let unknown =
-        || Rejected::bad_argument("role", "that is no role", "choose viewer, developer, operator or admin");
+        || Rejected::bad_argument("role", "not a valid role", "choose viewer, developer, operator or admin");
     UserRole::ALL.into_iter().find(|role| role.as_str() == word).ok_or_else(unknown)
 }

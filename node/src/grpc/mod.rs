@@ -81,7 +81,7 @@ fn add_calling_node(mut request: Request<()>) -> Result<Request<()>, Status> {
     let connection = request.extensions().get::<ConnectionInfo>();
     let Some(Actor::Node(node)) = connection.and_then(|connection| Some(&connection.peer.as_ref()?.actor))
     else {
-        return Err(Status::unauthenticated("only nodes speak here"));
+        return Err(Status::unauthenticated("only nodes may call this service"));
     };
     let caller = Caller(*node);
     request.extensions_mut().insert(caller);

@@ -258,7 +258,7 @@ impl ClockWatch {
                     tracing::warn!(%leader, "another node leads, because this one's clock is off");
                     return;
                 }
-                Err(error) => tracing::info!(%voter, %error, "it cannot lead instead of this node"),
+                Err(error) => tracing::info!(%voter, %error, "cannot hand leadership to this voter"),
             }
             if !self.raft.leadership().borrow().is_leader {
                 return;

@@ -89,7 +89,7 @@ impl Quarantine {
                        got furthest, start it, and let the others join again";
         let next = if voters > 1 { several } else { alone };
         let text = format!(
-            "host {host} has seen this cluster at entry {seen}, and it ends at {ends_at}: its data directory is an older \
+            "host {host} has seen this cluster at entry {seen}, but the log ends at {ends_at}: the data directory is an older \
              copy, so launches will hang; {next}"
         );
         if self.behind_host.send_replace(Some(text.clone())).is_none() {
@@ -283,7 +283,7 @@ impl QuarantineGuard {
                     notes.add(NodeNote::Rebuilt, format!("it has the state of node {peer} at index {index}"));
                     return;
                 }
-                Err(error) => tracing::warn!(%peer, %error, "no state from this peer"),
+                Err(error) => tracing::warn!(%peer, %error, "cannot copy the state from this peer"),
             }
         }
     }

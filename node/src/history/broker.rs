@@ -127,7 +127,7 @@ impl Broker {
         if self.connection.status().blocked() {
             return Some(HistoryError::stalled(
                 "RabbitMQ blocks publishers: it is short of memory or disk space",
-                "free what `rabbitmq-diagnostics alarms` names; messages wait until then",
+                "clear the alarms that `rabbitmq-diagnostics alarms` lists; messages wait until then",
             ));
         }
         (!self.is_idle() && self.waiting_since.elapsed() > CONFIRM_TIMEOUT).then(no_confirms_error)
@@ -390,7 +390,7 @@ pub(crate) fn explain(error: &lapin::Error, settings: &Rabbitmq) -> HistoryError
             "correct messaging.rabbitmq.vhost, or rabbitmqctl add_vhost and set_permissions",
         ),
         AMQPErrorKind::Soft(AMQPSoftError::PRECONDITIONFAILED) => (
-            format!("exchange {} is of another kind: {reason}", settings.exchange),
+            format!("exchange {} exists with different settings: {reason}", settings.exchange),
             "delete it, or set messaging.rabbitmq.exchange to a name that is free",
         ),
         _ => (

@@ -16,7 +16,7 @@ use crate::history::error::HistoryError;
 const GONE_AFTER_MS: u64 = 20_000;
 
 /// The advice for the operator when two copies of a cluster use one database.
-pub(crate) const TAKE_OVER: &str = "run `stratavore history rebuild --take-over` on the one that is to keep the database; \
+pub(crate) const TAKE_OVER: &str = "run `stratavore history rebuild --take-over` on the cluster that should keep the database; \
     stop the other, or give it a database of its own";
 
 /// A row of `projection_cursor`.
@@ -145,7 +145,7 @@ fn foreign_cursor_error(row: &CursorRow, log: &LogFacts) -> HistoryError {
         format!("Postgres names event {at}, which this cluster's history does not have")
     } else {
         let next =
-            format!("wait a moment; if it stays so, a copy of this cluster has written there: {TAKE_OVER}");
+            format!("wait a moment; if this persists, a copy of this cluster has written there: {TAKE_OVER}");
         return HistoryError::new("Postgres is ahead of this node", next);
     };
     HistoryError::stalled(what, TAKE_OVER)

@@ -278,7 +278,7 @@ fn explain_refusal(error: &PgDatabaseError, settings: &Postgresql) -> HistoryErr
             "look in pg_stat_activity for a session that holds a lock; the cluster runs on and catches up later",
         ),
         "25006" => (
-            format!("Postgres at {} takes no writes: {}", host_port(settings), error.message()),
+            format!("Postgres at {} does not accept writes: {}", host_port(settings), error.message()),
             "set database.postgresql.host and .port to the primary",
         ),
         // The server is starting, is shutting down, or has too many connections.

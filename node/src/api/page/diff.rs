@@ -89,7 +89,7 @@ impl Api {
             if stored != Ok(true) {
                 response
                     .notes
-                    .push("Its host did not store the present files, so these may be older.".into());
+                    .push("Its host did not store the current files, so these may be older.".into());
             }
         }
         // `problem` says why the session cannot be stored at the moment.
