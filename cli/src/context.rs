@@ -127,7 +127,7 @@ fn resolve_failure(globals: &Globals, error: &ContextError) -> Failure {
             return unusable(Exit::Permission, format!("chmod 600 {}", path.display()));
         }
         ContextError::Malformed { path, .. } | ContextError::TooLarge { path } => {
-            return unusable(Exit::Usage, format!("correct {}, or stratavore login anew", path.display()));
+            return unusable(Exit::Usage, format!("correct {}, or redo stratavore login", path.display()));
         }
         _ => {}
     }
@@ -148,7 +148,7 @@ pub(crate) fn check_endpoint(endpoint: &str) -> Result<()> {
         endpoint.rsplit_once(':').filter(|(host, _)| !host.is_empty()).map(|(_, port)| port.parse::<u16>());
     match port {
         Some(Ok(port)) if port > 0 && !endpoint.contains(['/', ' ']) => Ok(()),
-        _ => Err(Failure::usage(format!("\"{endpoint}\" is no endpoint"))
+        _ => Err(Failure::usage(format!("\"{endpoint}\" is not an endpoint"))
             .cause("an endpoint is HOST:PORT, for example 127.0.0.1:50051")
             .next("give --cluster HOST:PORT")),
     }

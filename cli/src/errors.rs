@@ -39,7 +39,7 @@ impl Exit {
         (Self::Quota, "quota, budget or (with --no-queue) capacity refused it"),
         (Self::Unreachable, "no node of the cluster replied"),
         (Self::Timeout, "the time ran out; the outcome may be unknown"),
-        (Self::Tampered, "history is not as it was written (audit verify)"),
+        (Self::Tampered, "the history has been altered (audit verify)"),
         (Self::Interrupted, "interrupted (Ctrl-C)"),
     ];
 
@@ -276,7 +276,7 @@ impl failure::Code for Exit {
         match self {
             Self::Usage => "the command line does not parse",
             Self::Unreachable => "no node of the cluster replied",
-            Self::Timeout => "the time given by --timeout is over",
+            Self::Timeout => "the time given by --timeout has run out",
             _ => "no further reason is known",
         }
     }

@@ -88,7 +88,7 @@ fn control_byte(key: &str) -> Option<u8> {
 }
 
 fn unknown_key_message(key: &str) -> String {
-    format!("\"{key}\" is no key; use enter, tab, esc, space, up, home, f5, ctrl-c, alt-x or one character")
+    format!("\"{key}\" is not a key; use enter, tab, esc, space, up, home, f5, ctrl-c, alt-x or a character")
 }
 
 #[cfg(test)]

@@ -54,7 +54,7 @@ pub(crate) async fn create(app: &App, spec: TokenSpec) -> Result<(JoinToken, v1:
         TokenRole::Node => (Role::Node, v1::Role::Node),
         TokenRole::Host => (Role::Host, v1::Role::Host),
         TokenRole::User => (Role::User, v1::Role::User),
-        TokenRole::Api => return Err(Failure::usage("nothing joins with an API token")),
+        TokenRole::Api => return Err(Failure::usage("an API token cannot be used to join")),
     };
     let token = credentials
         .pin()
@@ -81,7 +81,7 @@ pub(crate) async fn create(app: &App, spec: TokenSpec) -> Result<(JoinToken, v1:
     if spec.roles.is_some() && answer.token.as_ref().is_none_or(|token| token.roles.is_none()) {
         // The node has registered a token with all rights. Its secret is discarded here, so nobody can use it.
         return Err(Failure::new(Exit::Conflict, "cannot create a token with a role")
-            .cause("this node knows no roles, and would give all rights")
+            .cause("this node does not support roles, and would grant all rights")
             .next("update every node, then run stratavore cluster finalize"));
     }
     // Prefer the pin from the response, because the cluster may have replaced the CA that this machine knows.

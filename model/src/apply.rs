@@ -41,7 +41,7 @@ pub fn apply(state: &mut State, changes: &mut Changes, at: LogPosition, entry: &
         );
     };
     if entries.len() > BATCH_MAX {
-        let message = format!("{} entries are more than {BATCH_MAX}", entries.len());
+        let message = format!("{} entries exceed the limit of {BATCH_MAX}", entries.len());
         let rejected = Rejected::new(Code::TooMany, message, "send several batches");
         return Outcome { reply: Reply::Rejected(rejected), events: Vec::new() };
     }
@@ -216,12 +216,12 @@ fn check_request_id(tx: &Tx<'_>, request_id: uuid::Uuid) -> Result<(), Rejected>
     // The replies to requests from before `dedup_floor` may have been forgotten.
     if id_time < clock.dedup_floor || id_time < clock.now.minus(dedup::WINDOW_MS) {
         let message = format!(
-            "by this machine's clock the request is {} older than the cluster's time, and what is so old is not \
+            "by this machine's clock the request is {} older than the cluster's time, and one so old is not \
              remembered: its outcome is unknown",
             format_duration(clock.now.since(id_time))
         );
         let next = format!(
-            "{CLOCK_ADVICE}; a request that is really so old: look whether it happened, and if not \
+            "{CLOCK_ADVICE}; if the request really is that old, check whether it took effect, and if not \
                             repeat it with a new request id"
         );
         let refused = Rejected::new(Code::RequestIdExpired, message, next);

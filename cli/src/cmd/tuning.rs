@@ -42,7 +42,7 @@ impl TuningArgs {
         self.temperature.as_ref().map_or(Ok(()), |_| {
             Err(Failure::usage("--temperature cannot be passed on")
                 .cause("neither Claude Code nor Codex has such an option")
-                .next("leave it out; another program's own options go behind --"))
+                .next("leave it out; another program's own options go after --"))
         })
     }
 
@@ -65,7 +65,7 @@ impl TuningArgs {
         if kind == Kind::Acp {
             return Err(refused
                 .cause("ACP agents have no common option for it")
-                .next("put the program's own behind --"));
+                .next("put the program's own model option after --"));
         }
         let mut options = spec.command.iter().take_while(|word| *word != "--");
         if options
@@ -73,7 +73,7 @@ impl TuningArgs {
         {
             return Err(refused
                 .cause("the command names a model already")
-                .next("give the command without it, behind --"));
+                .next("leave out --model, or remove the model from the command after --"));
         }
         // The option goes directly after the program's name.
         spec.command.insert(spec.command.len().min(1), format!("--model={model}"));

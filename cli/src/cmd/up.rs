@@ -69,7 +69,7 @@ pub(crate) async fn run(app: &App, args: UpArgs) -> Result<ExitCode> {
 /// Supervises in this terminal until Ctrl-C, then stops everything.
 async fn foreground(app: &App, layout: &Layout, programs: &Programs, record: Record) -> Result<ExitCode> {
     if record.live_supervisor().is_some() || record.members().any(|member| member.alive().is_some()) {
-        return Err(Failure::new(Exit::Conflict, "the local cluster runs already")
+        return Err(Failure::new(Exit::Conflict, "the local cluster is already running")
             .cause("its logs go to files")
             .next(format!("read them in {}", layout.logs().display())));
     }

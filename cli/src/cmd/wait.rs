@@ -104,7 +104,7 @@ fn timeout_failure(runner: &Runner, wanted: Option<State>, max_wait: std::time::
     );
     let state = view::runner::state_word(runner.state());
     let why = if runner.reason.is_empty() { String::new() } else { format!(" ({})", runner.reason) };
-    Failure::new(Exit::Timeout, format!("{name} {what}, and the time is over"))
+    Failure::new(Exit::Timeout, format!("timed out: {name} {what}"))
         .cause(format!("it is still {state}{why} after {}", humantime::format_duration(max_wait)))
         .next(format!("stratavore explain {name}"))
 }
@@ -112,7 +112,7 @@ fn timeout_failure(runner: &Runner, wanted: Option<State>, max_wait: std::time::
 fn unreachable_state_failure(runner: &Runner, wanted: Option<State>) -> Failure {
     let wanted = wanted.map_or("", |state| view::runner::state_word(state.to_proto()));
     let how = runner.exit.as_ref().map_or_else(|| runner.reason.clone(), view::runner::exit_detail);
-    Failure::new(Exit::Conflict, format!("{} will not be {wanted}", runner.name))
+    Failure::new(Exit::Conflict, format!("{} can no longer become {wanted}", runner.name))
         .cause(format!("it is {}: {how}", view::runner::state_word(runner.state())))
         .next(format!("stratavore logs {}", runner.name))
 }

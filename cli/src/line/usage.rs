@@ -124,7 +124,7 @@ pub(crate) fn failure(error: &clap::Error, line: &[OsString]) -> Option<Failure>
         }
         if error.kind() == ErrorKind::UnknownArgument && !argument.starts_with('-') {
             let next = format!(
-                "if it is a project, a program goes behind two hyphens: stratavore {word} -- {argument}"
+                "if it is a project, put the program after two hyphens: stratavore {word} -- {argument}"
             );
             return Some(Failure::usage(what).cause(format!("there is no command \"{word}\"")).next(next));
         }
@@ -134,7 +134,7 @@ pub(crate) fn failure(error: &clap::Error, line: &[OsString]) -> Option<Failure>
         && !argument.starts_with('-')
         && command.get_arguments().any(clap::Arg::is_last_set)
     {
-        causes.push(format!("a program goes behind two hyphens: -- {argument}"));
+        causes.push(format!("a program goes after two hyphens: -- {argument}"));
     }
     if causes.is_empty() {
         let usage = error

@@ -53,8 +53,8 @@ fn check_cgroups() -> Check {
     let controllers = controllers.split_whitespace().collect::<Vec<_>>().join(" ");
     let shown = if controllers.is_empty() { "no controllers" } else { &controllers };
     if !writable {
-        let detail = format!("{mount} is not ours to write: no limits, and trees are stopped by other means");
-        return Check::warn("cgroup v2", detail, "run the agent by the units of `make install`, or as root");
+        let detail = format!("{mount} is not writable: no limits; process trees are stopped by other means");
+        return Check::warn("cgroup v2", detail, "run the agent via the `make install` units, or as root");
     }
     let has_controller =
         |controller: &str| controllers.contains(controller) || has_v1_controller(&mounts, controller);

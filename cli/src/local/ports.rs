@@ -138,7 +138,7 @@ fn refuse_taken(wanted: PortArgs, free: impl Fn(Kind, u16) -> bool) -> Result<()
         let Some(port) = port else { continue };
         if port == 0 {
             return Err(Failure::usage(format!("{flag} 0 cannot be used"))
-                .cause("others must know the port")
+                .cause("nodes and clients need a fixed port")
                 .next(format!("give {flag} a number, or leave it out")));
         }
         if !free(kind, port) {

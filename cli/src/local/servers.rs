@@ -136,15 +136,15 @@ pub(crate) async fn start(layout: &Layout, args: &UpArgs, record: Option<&Record
     if adds_server && record.is_some_and(|record| record.nodes.iter().any(|node| node.alive().is_some())) {
         return Err(Failure::new(Exit::Conflict, "the local cluster runs without these servers")
             .cause("its nodes learn of them when they start")
-            .next("when its runners may end: stratavore down, then the same again"));
+            .next("run stratavore down (which ends its runners), then repeat this command"));
     }
     if args.with_postgres && servers.postgres.is_none() {
-        view::print_message("making a Postgres for the history");
+        view::print_message("setting up Postgres for the history");
         servers.postgres = Some(make_postgres(layout).await?);
         servers.save(layout)?;
     }
     if args.with_rabbitmq && servers.rabbitmq.is_none() {
-        view::print_message("making a RabbitMQ for the events");
+        view::print_message("setting up RabbitMQ for the events");
         servers.rabbitmq = Some(make_rabbitmq(layout)?);
         servers.save(layout)?;
     }
@@ -180,7 +180,7 @@ async fn start_rabbitmq(layout: &Layout, servers: &mut Servers) -> Result<()> {
         servers.save(layout)?;
         match wait_until_listening(layout, "rabbitmq", &server).await {
             Err(_) if server.alive().is_none() && starts < RABBITMQ_STARTS_MAX => {
-                view::print_message("RabbitMQ ended while it started; trying again with other ports");
+                view::print_message("RabbitMQ exited during startup; trying again with other ports");
             }
             outcome => return outcome,
         }
@@ -219,7 +219,7 @@ pub(crate) async fn stop(layout: &Layout) -> Result<()> {
             process
                 .stop(STOP_GRACE)
                 .await
-                .map_err(|error| failed("cannot stop a server of the history", &error))?;
+                .map_err(|error| failed("cannot stop Postgres or RabbitMQ", &error))?;
         }
     }
     if servers == Servers::default() { Ok(()) } else { servers.save(layout) }

@@ -49,7 +49,7 @@ const RESTARTS_MAX: u32 = 3;
 /// Fails with exit code 2 for an invalid number, and with exit code 5 for one that differs from the existing cluster's.
 pub(crate) fn counts(args: &UpArgs, existing: Option<&Record>) -> Result<(u32, u32)> {
     if let Some(nodes) = args.nodes.filter(|nodes| nodes.is_multiple_of(2) && !args.allow_even) {
-        return Err(Failure::usage(format!("{nodes} nodes are refused"))
+        return Err(Failure::usage(format!("cannot start with {nodes} nodes"))
             .cause("an even number of nodes survives no more failures than one fewer")
             .next("give an odd number, or --allow-even"));
     }
@@ -60,7 +60,7 @@ pub(crate) fn counts(args: &UpArgs, existing: Option<&Record>) -> Result<(u32, u
     {
         return Err(Failure::new(Exit::Conflict, "the local cluster has another size")
             .cause(format!("it has {nodes} node(s) and {agents} agent(s)"))
-            .next("stratavore up without counts for the one that is there; another size takes stratavore down --purge first, which ends its runners and deletes its data"));
+            .next("run stratavore up without counts to keep this size; to change it, first run stratavore down --purge, which ends its runners and deletes its data"));
     }
     Ok((nodes, agents))
 }
@@ -285,7 +285,7 @@ pub(crate) fn print_ready(record: &Record) {
     for member in record.members().filter(|member| member.is_removed()) {
         let (name, dir) = (&member.name, member.data_dir.display());
         view::print_message(&format!(
-            "{name} was removed from the cluster; with {dir} moved away, up makes a new one"
+            "{name} was removed from the cluster; to replace it, move {dir} away and run up again"
         ));
     }
     let ports = not_removed(&record.nodes).filter_map(|node| node.ports).map(|ports| ports.grpc.to_string());

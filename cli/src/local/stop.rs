@@ -68,7 +68,7 @@ pub(crate) async fn stop_all(
         && kill_runners_awaiting_restart(globals).await;
     if !is_reported {
         let written = tolerate_read_only(std::fs::write(layout.unreported_stop_marker(), ""));
-        failures.extend(written.map_err(|error| cannot_stop("what waits for its next start", &error)).err());
+        failures.extend(written.map_err(|error| cannot_stop("the runners waiting to restart", &error)).err());
     }
     failures.extend(join_all(record.nodes.iter().map(stop_node)).await.into_iter().filter_map(Result::err));
     // The servers are the local cluster's own Postgres and RabbitMQ, if it has them.
@@ -190,7 +190,7 @@ async fn stop_runners(globals: &Globals, agent: &Member) -> Result<()> {
         .unwrap_or("it said nothing");
     Err(Failure::new(Exit::Timeout, format!("cannot stop every runner of {}", agent.name))
         .cause(why.to_owned())
-        .next("stratavore down again; what was asked to stop goes on stopping"))
+        .next("run stratavore down again; the stops already requested continue"))
 }
 
 fn cannot_stop(what: &str, error: &std::io::Error) -> Failure {

@@ -211,7 +211,7 @@ impl Supervisor {
         }
         let pause = state.backoff.next_pause(ran);
         state.start_at = Some(TokioInstant::now() + pause);
-        view::print_message(&format!("{name} has ended; it is started again in {pause:?}"));
+        view::print_message(&format!("{name} has ended; restarting it in {pause:?}"));
     }
 
     fn save(&self) -> Result<()> {

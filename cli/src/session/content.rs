@@ -68,7 +68,7 @@ pub(crate) async fn read_fresh(app: &App, session: &Session, with_files: bool) -
     {
         let (age, turn) = (view::time::age(mark.at_ms.try_into().unwrap_or(0)), mark.turn);
         view::print_message(&format!(
-            "its host cannot store the present files: these are {age} old, from after turn {turn}"
+            "its host cannot store the current files: these are {age} old, from after turn {turn}"
         ));
     }
     Ok(content)

@@ -67,7 +67,7 @@ pub(crate) async fn upload_settings(app: &App, project: &str, kind: Kind, dir: &
     let home = Home::collect(kind, &variable, dir).map_err(cannot("read your own settings"))?;
     if !home.left_out.is_empty() {
         view::print_message(&filter::one_line(&format!(
-            "of your own settings not taken along: {}",
+            "some of your own settings were left out: {}",
             home.left_out.join(", ")
         )));
     }

@@ -69,7 +69,7 @@ pub(crate) fn uploadable_directory(typed: &Path) -> Result<PathBuf> {
     };
     let canonical = typed.canonicalize().map_err(|error| refused(error.to_string()))?;
     if !canonical.is_dir() {
-        return Err(refused("it is no directory".into()));
+        return Err(refused("it is not a directory".into()));
     }
     if std::env::home_dir()
         .and_then(|home| home.canonicalize().ok())
@@ -104,7 +104,7 @@ pub(crate) async fn send(app: &App, trees: Trees<'_>, tree: PathBuf, turn: u32) 
     let taken = scratch
         .run_blocking(&doing, take_checkpoint)
         .await?
-        .ok_or_else(|| cannot(&doing)("it gave no checkpoint"))?;
+        .ok_or_else(|| cannot(&doing)("no checkpoint was produced"))?;
     trees.send(&store, &scratch.vault, &taken).await?;
     warn_about_omitted_files(&taken.checkpoint);
     Ok(Mark { turn, why: Why::Start, at_ms: now_ms(), checkpoint: taken.checkpoint })

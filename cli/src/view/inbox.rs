@@ -188,7 +188,7 @@ pub(crate) fn show(output: Output, response: GetQuestionResponse) -> Result<()> 
         }
     }
     if is_cut {
-        super::print_message(&one_line(&format!("this is only its beginning: {}", response.problem)));
+        super::print_message(&one_line(&format!("only the beginning is shown: {}", response.problem)));
     }
     Ok(())
 }

@@ -101,7 +101,7 @@ fn detail(session: &Session) -> String {
         "waiting" | "parked" | "failed" => report.detail,
         "throttled" if report.until_ms != 0 => {
             let until = report.until_ms.try_into().unwrap_or(0);
-            format!("until {}, goes on in {}", time::rfc3339(until).unwrap_or_default(), time::until(until))
+            format!("until {}, resumes in {}", time::rfc3339(until).unwrap_or_default(), time::until(until))
         }
         _ => String::new(),
     }

@@ -71,8 +71,8 @@ impl CommandHandler for AddChannel {
                 (old.id.clone(), kept)
             }
             Some(_) => {
-                let message = format!("you have a channel {} already", self.name);
-                let next = "give another --name, or --replace to change it and keep what waits";
+                let message = format!("you already have a channel {}", self.name);
+                let next = "give another --name, or --replace to change it and keep its unsent notifications";
                 return Err(Rejected::new(Code::NameTaken, message, next));
             }
             None => {

@@ -56,7 +56,7 @@ impl CommandHandler for AddPolicy {
             tool.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.:".contains(&byte));
         if tool.is_empty() || tool.len() > TOOL_BYTES_MAX || !has_valid_characters {
             let advice = "name one as `stratavore inbox` shows it, for example Bash";
-            return Err(Rejected::bad_argument("tool", "that is no name of a tool", advice));
+            return Err(Rejected::bad_argument("tool", "that is not a valid tool name", advice));
         }
         if pattern.len() > PATTERN_BYTES_MAX || pattern.contains(char::is_control) {
             let message = format!("a pattern is one line of at most {PATTERN_BYTES_MAX} bytes");

@@ -80,7 +80,7 @@ fn check_orphan(runner: &RunnerRecord) -> Result<(), Rejected> {
         return Err(Rejected::new(Code::RunnerEnded, message, "launch a new one").field("runner"));
     }
     if runner.project.as_str() != ORPHANED {
-        let message = format!("runner {} is of project {} already", runner.id, runner.project);
+        let message = format!("runner {} already belongs to project {}", runner.id, runner.project);
         let next = format!("list orphans with `stratavore runners --project {ORPHANED}`");
         return Err(Rejected::new(Code::BadArgument, message, next).field("runner"));
     }

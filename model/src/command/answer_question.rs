@@ -62,7 +62,7 @@ impl CommandHandler for AnswerQuestion {
         }
         if !ANSWER_SOURCES.contains(&self.through.as_str()) {
             let next = format!("use one of {}", ANSWER_SOURCES.join(", "));
-            return Err(Rejected::bad_argument("through", "that is no way to answer", next));
+            return Err(Rejected::bad_argument("through", "that is not a known answer source", next));
         }
         let choice = self.choice_among(&question.asked)?;
         tx.question_event(EventKind::QuestionAnswered, &question, &format!("through {}", self.through));
@@ -83,7 +83,7 @@ impl AnswerQuestion {
     /// options, and otherwise a denial.
     fn choice_among(&self, asked: &QuestionContent) -> Result<String, Rejected> {
         if self.text.len() > QUESTION_BYTES_MAX || self.text.contains('\0') {
-            let message = format!("the text has over {QUESTION_BYTES_MAX} bytes, or a zero byte");
+            let message = format!("the text exceeds {QUESTION_BYTES_MAX} bytes or contains a zero byte");
             return Err(Rejected::bad_argument(
                 "text",
                 message,
@@ -100,12 +100,12 @@ impl AnswerQuestion {
             .or_else(|| choices.get(wanted.parse::<usize>().ok()?.checked_sub(1)?))
             .filter(|_| !wanted.is_empty());
         let Some(choice) = found else {
-            let message = format!("{:?} is no answer to question {}", truncate_to(&self.choice, 80), self.id);
+            let message = format!("{:?} does not answer question {}", truncate_to(&self.choice, 80), self.id);
             let next = format!("give a text, or one of: {}", choices.join(", "));
             return Err(Rejected::bad_argument("choice", message, next));
         };
         if has_text && (asked.kind == OPTIONS || choice != DENY) {
-            let message = "the agent would not get the text, which goes alone or with deny";
+            let message = "the agent would not get the text: a text can only be sent alone or with deny";
             return Err(Rejected::bad_argument("text", message, "leave out the text or the choice"));
         }
         Ok(choice.clone())

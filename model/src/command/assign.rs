@@ -49,7 +49,7 @@ impl CommandHandler for Assign {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         if self.placements.len() > PLACEMENTS_MAX {
-            let message = format!("{} placements are more than {PLACEMENTS_MAX}", self.placements.len());
+            let message = format!("too many placements: {}, limit {PLACEMENTS_MAX}", self.placements.len());
             return Err(Rejected::new(Code::TooMany, message, "send several entries"));
         }
         let (mut placed, mut refused) = (Vec::new(), Vec::new());

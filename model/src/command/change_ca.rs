@@ -36,7 +36,7 @@ impl CommandHandler for ChangeCa {
         let is_same_removal =
             |cluster: &&ClusterRecord| cluster.ca_lost_at != 0 && cluster.ca_lost_at == self.lost_at;
         let Some(cluster) = tx.state().cluster().filter(is_same_removal).cloned() else {
-            let message = "no node was removed since the cluster has its CA, or another one meanwhile";
+            let message = "no node was removed under the current CA, or another was removed meanwhile";
             return Err(Rejected::bad_argument("lost_at", message, "the leader looks again by itself"));
         };
         let mut former_cas = cluster.former_cas;

@@ -56,7 +56,7 @@ impl CommandHandler for CreateSchedule {
             let next = "let it begin in the project's directory";
             return Err(Rejected::bad_argument(
                 "spec.session",
-                "a schedule cannot resume, fork or take a tree along",
+                "a schedule cannot resume or fork a session, or upload a tree",
                 next,
             ));
         }

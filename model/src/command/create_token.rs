@@ -56,8 +56,8 @@ impl CommandHandler for CreateToken {
             return Err(Rejected::new(Code::IdTaken, message, "retry").field("token_id"));
         }
         if tx.state().tokens().len() >= TOKENS_MAX {
-            let message = format!("there are {TOKENS_MAX} tokens");
-            return Err(Rejected::new(Code::TooMany, message, "old ones leave within a day"));
+            let message = format!("the limit of {TOKENS_MAX} tokens is reached");
+            return Err(Rejected::new(Code::TooMany, message, "old ones are removed within a day"));
         }
         let ttl_ms = if self.ttl_ms == 0 { TTL_MS_DEFAULT } else { self.ttl_ms };
         if ttl_ms > TTL_MS_MAX {

@@ -29,7 +29,7 @@ impl CommandHandler for CutKeys {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         if self.keys.len() > CUT_KEYS_MAX {
-            let message = format!("{} keys are more than {CUT_KEYS_MAX}", self.keys.len());
+            let message = format!("{} keys exceed the limit of {CUT_KEYS_MAX}", self.keys.len());
             return Err(Rejected::new(Code::TooMany, message, "send several entries"));
         }
         let (mut revoked, mut has_node_key) = (0, false);

@@ -64,7 +64,7 @@ fn check_lost_or_unsettled(runner: &RunnerRecord) -> Result<(), Rejected> {
         }
         (false, _, true) => {
             let next = format!("see its state with `stratavore describe {}`", runner.id);
-            refuse(Code::RunnerEnded, "is on no host", next)
+            refuse(Code::RunnerEnded, "is not on any host", next)
         }
     }
 }

@@ -66,7 +66,7 @@ impl FenceHost {
         }
         // A host is `unlisted` from a recovery of the cluster until it has reported all its runners.
         if host.lease.bound != LeaseBound::Bounded || host.unlisted {
-            let message = format!("shims of host {} may hold no deadline, so it cannot be fenced", host.name);
+            let message = format!("host {} cannot be fenced: its runners may have no deadline", host.name);
             let next = "wait for it, or declare it dead with `stratavore hosts declare-dead`";
             return Err(Rejected::new(Code::LeaseUnbounded, message, next));
         }

@@ -43,7 +43,7 @@ impl CommandHandler for Finalize {
             return Err(Rejected::bad_argument(
                 "version",
                 message,
-                "a finalized version is never taken back",
+                "a finalized version cannot be rolled back",
             ));
         }
         self.check_members(tx)?;
@@ -73,7 +73,7 @@ impl Finalize {
             return Ok(());
         }
         let message =
-            format!("version {} is more than these nodes know: {}", self.version, lacking.join(", "));
+            format!("version {} is too new for these nodes: {}", self.version, lacking.join(", "));
         let next = "update and restart them, or remove them with `stratavore cluster remove`";
         Err(Rejected::new(Code::VersionNotSupported, message, next).field("version"))
     }

@@ -125,8 +125,8 @@ impl HostConnect {
         if self.observations.len() <= LISTED_MAX {
             return Ok(());
         }
-        let message = format!("{} runners are more than {LISTED_MAX}", self.observations.len());
-        Err(Rejected::new(Code::TooMany, message, "report those that have ended behind the hello"))
+        let message = format!("{} runners exceed the limit of {LISTED_MAX}", self.observations.len());
+        Err(Rejected::new(Code::TooMany, message, "report the ended runners after the hello"))
     }
 
     /// Refuses a host that still runs an epoch that a fence has covered (rule P3). The runner's deadline should have ended it; the host
@@ -156,7 +156,7 @@ impl HostConnect {
             return Err(Rejected::bad_argument("facts", message, "update the agent"));
         }
         if self.facts.slots > SLOTS_MAX {
-            let message = format!("{} slots are more than {SLOTS_MAX}", self.facts.slots);
+            let message = format!("{} slots exceed the limit of {SLOTS_MAX}", self.facts.slots);
             return Err(Rejected::bad_argument("facts.slots", message, "configure fewer slots"));
         }
         Ok(())

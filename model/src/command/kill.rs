@@ -157,7 +157,7 @@ fn collect_killable<'a>(
     let killable: Vec<_> = runners.by_ref().take(max).collect();
     if runners.next().is_some() {
         let message = format!("one request kills at most {KILLED_MAX} runners");
-        let next = "kill those that wait by their ids first, as the newest `stratavore kill` does";
+        let next = "kill the pending runners by id first, as the newest `stratavore kill` does";
         return Err(Rejected::new(Code::TooMany, message, next));
     }
     Ok(killable.into_iter().cloned().collect())

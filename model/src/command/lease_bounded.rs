@@ -40,7 +40,7 @@ impl CommandHandler for LeaseBounded {
         let newest = tx.state().cluster().and_then(|cluster| cluster.maintenance).map_or(0, |m| m.at);
         if newest != self.maintenance {
             let message =
-                format!("maintenance was set in entry {newest}, after host {} had narrowed", host.name);
+                format!("entry {newest} set maintenance after host {} confirmed its deadlines", host.name);
             return Err(Rejected::new(Code::Fenced, message, "the leader looks again by itself"));
         }
         // While maintenance lasts the host keeps getting extended leases, so the extension stays.

@@ -53,7 +53,7 @@ impl CommandHandler for MoveSession {
             let next = format!("stratavore resume {} --host {}", session.name, host.name);
             return Err(Rejected::new(
                 Code::RunnerEnded,
-                format!("session {} does not run", session.name),
+                format!("session {} is not running", session.name),
                 next,
             ));
         };

@@ -178,7 +178,7 @@ impl RedeemToken {
         labels.extend(token.labels.clone());
         check_labels("labels", &labels)?;
         if slots > SLOTS_MAX {
-            let message = format!("{slots} slots are more than {SLOTS_MAX}");
+            let message = format!("{slots} slots exceed the limit of {SLOTS_MAX}");
             return Err(Rejected::bad_argument("slots", message, "offer fewer"));
         }
         let ttl_ms = tx.state().cluster().map_or(0, |cluster| cluster.lease.ttl_ms);

@@ -31,7 +31,7 @@ impl CommandHandler for RegisterKey {
         let identity = tx.actor.clone();
         let valid = |key: &KeyRecord| key.identity == identity && !key.removed;
         if !tx.state().key(&self.present).is_some_and(valid) {
-            let message = format!("the present key is not a valid one of {identity}");
+            let message = format!("the current key is not valid for {identity}");
             return Err(Rejected::new(Code::IdentityRemoved, message, "join again with a new token"));
         }
         if tx.state().key(&self.new).is_some_and(valid) {

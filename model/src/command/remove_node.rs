@@ -47,7 +47,7 @@ impl CommandHandler for RemoveNode {
             return Err(Rejected::new(Code::NodeNotFound, message, "see `stratavore cluster status`"));
         };
         if tx.state().nodes().filter(|node| !node.removed).count() == 1 {
-            let message = format!("node {} is the last one, without it there is no cluster", self.node);
+            let message = format!("node {} is the last one, and a cluster needs a node", self.node);
             let next = "let another node join first: `stratavore token create --role node`";
             return Err(Rejected::new(Code::LastNode, message, next).field("node"));
         }

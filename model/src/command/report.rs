@@ -96,7 +96,7 @@ pub(super) fn check_count(count: usize) -> Result<(), Rejected> {
     if count <= OBSERVATIONS_MAX {
         return Ok(());
     }
-    let message = format!("{count} observations are more than {OBSERVATIONS_MAX}");
+    let message = format!("{count} observations exceed the limit of {OBSERVATIONS_MAX}");
     Err(Rejected::new(Code::TooMany, message, "send them in several reports"))
 }
 

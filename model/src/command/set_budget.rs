@@ -116,7 +116,7 @@ impl SetBudget {
                 Rejected::new(Code::BudgetNotFound, format!("there is no user {name}"), next)
             }),
             _ => {
-                let message = format!("{:?} is no scope", truncate_text(&self.scope));
+                let message = format!("{:?} is not a scope", truncate_text(&self.scope));
                 Err(Rejected::bad_argument(
                     "scope",
                     message,

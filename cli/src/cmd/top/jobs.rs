@@ -77,7 +77,7 @@ async fn conversation(feed: Feed<'_>, id: &str) -> Result<String> {
     let (with_files, with_turns) = (false, true);
     let messages = content::read(feed.app, &session, with_files).await?.messages;
     Ok(if messages.is_empty() {
-        "nothing has been said".into()
+        "no messages yet".into()
     } else {
         view::session::transcript(&messages, with_turns)
     })
@@ -142,7 +142,7 @@ async fn kill(feed: Feed<'_>, runner: String, name: &str) -> Result<String> {
         client::runners(channel).kill_runners(request).await
     };
     feed.app.client()?.mutate(&format!("kill {name}"), None, call).await?;
-    Ok(format!("{name} is told to stop"))
+    Ok(format!("{name} was told to stop"))
 }
 
 /// Builds the request that `stratavore launch --detach` would send for these values, and uploads the user's agent settings for it.

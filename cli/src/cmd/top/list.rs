@@ -64,7 +64,7 @@ impl Tab {
             Self::Sessions => "Nothing runs. Press n to start a session.",
             Self::Inbox => "Nobody waits for an answer.",
             Self::Hosts => "No hosts. stratavore token create --role host invites one.",
-            Self::Queue => "Nothing waits for a place.",
+            Self::Queue => "Nothing is queued.",
             Self::Budgets => "No budget. stratavore budget set daily 50 --usd makes one.",
             Self::Cluster => "No node has answered yet.",
             Self::Audit => "No entries. Every change that a person requests is listed here.",

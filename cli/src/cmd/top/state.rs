@@ -169,7 +169,7 @@ impl State {
         {
             dialog.phase = Phase::Gone;
             dialog.problem =
-                "It is no longer open: it was answered elsewhere, or its session went on.".into();
+                "It is no longer open: it was answered elsewhere, or its session moved on.".into();
         }
     }
 
@@ -401,21 +401,21 @@ impl State {
             }
             'c' => Ok(self.open_pager_for(Content::Conversation, "conversation of", &entry)),
             's' => command(&["exec", &entry.session]),
-            'r' if entry.is_live => Err(format!("{name} is live already")),
+            'r' if entry.is_live => Err(format!("{name} is already live")),
             // Do not attach: the session may have to wait for a free slot, and the list shows that.
             'r' => command(&["resume", "--detach", &entry.session]),
             _ if !entry.is_live && entry.session.is_empty() => {
                 Err(format!("{name} has ended; l shows its logs"))
             }
             _ if !entry.is_live => {
-                Err(format!("{name} does not run; r resumes it, c shows its conversation"))
+                Err(format!("{name} is not running; r resumes it, c shows its conversation"))
             }
             'm' => self.choose_host(entry).map(|()| None),
             'K' => {
                 self.dialog = Some(Dialog::Kill(entry));
                 Ok(None)
             }
-            _ if entry.group == Group::Queued => Err(format!("{name} waits for its start; e explains why")),
+            _ if entry.group == Group::Queued => Err(format!("{name} is waiting to start; e explains why")),
             'o' => command(&["attach", "--observe", name]),
             'T' => command(&["attach", "--steal", name]),
             _ => command(&["attach", name]),

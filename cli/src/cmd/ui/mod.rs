@@ -120,7 +120,7 @@ fn open_browser(link: &str) {
     std::os::unix::process::CommandExt::process_group(&mut command, 0);
     let run_opener = move || {
         if !command.status().is_ok_and(|status| status.success()) {
-            view::print_message(&format!("{program} opened no browser: open the link yourself"));
+            view::print_message(&format!("{program} could not open a browser: open the link yourself"));
         }
     };
     std::thread::Builder::new().spawn(run_opener).ok();

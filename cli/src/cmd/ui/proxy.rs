@@ -52,7 +52,7 @@ const IDENTITY_REMOVED: Refusal = Refusal {
 const TOO_LARGE: Refusal = Refusal {
     status: StatusCode::PAYLOAD_TOO_LARGE,
     reason: "bad_argument",
-    message: "the request has more than 2 MiB",
+    message: "the request is larger than 2 MiB",
     next: "send less",
 };
 

@@ -169,7 +169,7 @@ fn input_text(runner: &v1::Runner, spec: &v1::RunnerSpec) -> String {
     } else if spec.tty || super::is_ended(runner) {
         String::new()
     } else {
-        "the command may wait for input; attach <FILE feeds and ends it, launch --stdin none gives none"
+        "the command may wait for input; send it with attach <FILE, or launch with --stdin none"
             .into()
     }
 }
