@@ -139,7 +139,7 @@ pub(crate) struct Lock {
 /// Why a data directory cannot be locked.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LockError {
-    #[error("an agent runs on this data directory already")]
+    #[error("an agent is already running on this data directory")]
     Held { path: PathBuf },
     #[error("another agent of this same host runs on this machine")]
     HostHeld { path: PathBuf },

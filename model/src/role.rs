@@ -101,7 +101,7 @@ impl Roles {
     /// The refusal for a missing role. `place` is the text after the role's name, such as " in project web".
     #[must_use]
     pub fn refusal(&self, role: UserRole, place: &str) -> Rejected {
-        let message = format!("that takes the role {}{place}; yours: {self}", role.as_str());
+        let message = format!("that needs the role {}{place}; yours: {self}", role.as_str());
         Rejected::new(Code::NotAllowed, message, "ask an admin for it; `stratavore users` lists them")
     }
 }

@@ -14,7 +14,7 @@ pub fn next(pattern: &str, zone: &str, now: Millis) -> Result<Option<Millis>, Re
     let bad_pattern = |why: String| {
         Rejected::bad_argument(
             "cron",
-            format!("that is no cron pattern: {why}"),
+            format!("that is not a cron pattern: {why}"),
             "write minute, hour, day, month and weekday, like '0 3 * * mon-fri'",
         )
     };

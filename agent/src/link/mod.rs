@@ -137,9 +137,7 @@ impl Link {
             }
             None => {
                 if self.parts.trust.nodes.is_empty() {
-                    error!(
-                        "no known node serves agents; join again with a new token and another --data-dir"
-                    );
+                    error!("no known node serves agents; join again with a new token and another --data-dir");
                 }
                 let order = choose::order(&self.parts.trust.nodes, self.avoid);
                 // Only a failover needs to know whether a hello was sent, so nothing reads this flag.

@@ -64,9 +64,7 @@ pub enum AdoptError {
     #[error("the shim is just starting or exiting; try again")]
     InTransition,
     /// The data directory is a copy, and the shim belongs to the agent of the original. Nothing is changed.
-    #[error(
-        "the shim of this epoch (pid {pid}) belongs to another running agent: this directory is a copy"
-    )]
+    #[error("the shim of this epoch (pid {pid}) belongs to another running agent: this directory is a copy")]
     Copied { pid: i32 },
 }
 

@@ -323,7 +323,7 @@ async fn two_agents_on_one_directory_are_refused() {
     let _control = farm.gateway.accept().await;
     let mut second = farm.agent();
     assert_eq!(second.ended().await.code(), Some(5));
-    second.wait_for_log("an agent runs on this data directory already").await;
+    second.wait_for_log("an agent is already running on this data directory").await;
 }
 
 #[tokio::test]

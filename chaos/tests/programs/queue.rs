@@ -62,7 +62,7 @@ fn a_file_is_read_whole_before_anything_starts_and_can_be_repeated() {
         farm.cli(&[&words(&line)[..], &["echo \"$WHO $0\""]].concat())
     };
     for (entry, cause) in [
-        ("- nmae: c", "nmae is no key"),
+        ("- nmae: c", "nmae is not a key"),
         ("- memory: much", "512m"),
         ("- env: {V: 3.10}", "quotes"),
         ("- project: wbe", "no project wbe"),
@@ -84,8 +84,8 @@ fn schedules_fire_once_and_a_run_time_ends_through_the_death_of_the_leader() {
     let mut farm = Plan::default().nodes(3).start();
     farm.project("web");
     for (flag, value, cause) in [
-        ("--cron", "61 * * * *", "no cron pattern"),
-        ("--cron", "0 0 30 2 *", "no day"),
+        ("--cron", "61 * * * *", "not a cron pattern"),
+        ("--cron", "0 0 30 2 *", "no future date"),
         ("--at", "2001-01-01", "is over"),
     ] {
         farm.cli(&["launch", "web", flag, value]).refused(2, &[cause]);

@@ -219,7 +219,7 @@ fn the_file_of_a_tree_that_is_taken_along_limits_tokens_and_names_the_model() {
         ("web --temperature 0.3 -- claude", "neither claude code nor codex"),
         ("web --model m -- cat", "needs an agent"),
         ("web --token-limit 5k -- cat", "needs an agent"),
-        ("web --model m -- claude --model n", "names a model already"),
+        ("web --model m -- claude --model n", "already names a model"),
     ] {
         run(&farm, wrong).refused(2, &[cause]);
     }

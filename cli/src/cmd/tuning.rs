@@ -72,7 +72,7 @@ impl TuningArgs {
             .any(|word| word.split('=').next() == Some("--model") || (kind == Kind::Codex && word == "-m"))
         {
             return Err(refused
-                .cause("the command names a model already")
+                .cause("the command already names a model")
                 .next("leave out --model, or remove the model from the command after --"));
         }
         // The option goes directly after the program's name.

@@ -72,8 +72,7 @@ impl Finalize {
         if lacking.is_empty() {
             return Ok(());
         }
-        let message =
-            format!("version {} is too new for these nodes: {}", self.version, lacking.join(", "));
+        let message = format!("version {} is too new for these nodes: {}", self.version, lacking.join(", "));
         let next = "update and restart them, or remove them with `stratavore cluster remove`";
         Err(Rejected::new(Code::VersionNotSupported, message, next).field("version"))
     }

@@ -175,7 +175,8 @@ fn qualify_group(group: &Group, project: &ProjectName) -> Result<Group, Rejected
     let prefix = format!("{project}/");
     let name = group.as_str().strip_prefix(&prefix).unwrap_or_else(|| group.as_str());
     if name.is_empty() || name.contains('/') || !is_label_text(name) {
-        let message = format!("{:?} is no name for a group of project {project}", truncate_text(name));
+        let message =
+            format!("{:?} is not a valid name for a group of project {project}", truncate_text(name));
         return Err(Rejected::bad_argument(FIELD, message, "use 1 to 63 letters, digits and - _ ."));
     }
     Ok(Group::named(prefix + name))

@@ -43,7 +43,7 @@ fn parse_condition(text: &str) -> Result<Condition, Rejected> {
     text.parse().map_err(|_| {
         Rejected::bad_argument(
             "spec.constraints",
-            format!("{:?} is no condition", &text[..text.floor_char_boundary(200)]),
+            format!("{:?} is not a condition", &text[..text.floor_char_boundary(200)]),
             "write LABEL, LABEL=VALUE, host:NAME, group:NAME, feature:WORD, program:NAME or 'program:NAME>=1.2'",
         )
     })

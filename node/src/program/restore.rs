@@ -326,7 +326,7 @@ fn with_backup_cluster(failure: Failure, header: &BackupHeader) -> Failure {
     if failure.code != Code::Conflict {
         return failure;
     }
-    let message = format!("{}; the backup is of cluster {}", failure.message(), header.cluster_id);
+    let message = format!("{}; the backup belongs to cluster {}", failure.message(), header.cluster_id);
     Failure::saying(failure.code, message, "restore into an empty directory: nothing is ever overwritten")
 }
 

@@ -55,7 +55,7 @@ fn read(text: &str) -> Result<PriceList, String> {
         return Err(format!("it has more than {BYTES_MAX} bytes"));
     }
     let file: File = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
-    let date: jiff::civil::Date = file.date.parse().map_err(|_| format!("{:?} is no date", file.date))?;
+    let date: jiff::civil::Date = file.date.parse().map_err(|_| format!("{:?} is not a date", file.date))?;
     let mut models = BTreeMap::new();
     for (name, price) in file.models {
         let to_micro = |dollars: f64| match (0.0..=DOLLARS_MAX).contains(&dollars) {

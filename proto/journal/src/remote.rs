@@ -121,9 +121,7 @@ async fn send<R: Remote>(
         let length = Box::pin(remote.call(request)).await?.length;
         stalls += u32::from(length <= offset);
         if stalls > STALLS_MAX {
-            return Err(
-                RemoteError(format!("the store is not saving the data sent for {}", key.file)).into()
-            );
+            return Err(RemoteError(format!("the store is not saving the data sent for {}", key.file)).into());
         }
         offset = length;
         remote.moved(offset.min(end), end);

@@ -47,9 +47,9 @@ impl Handle {
     /// # Errors
     /// See [`RebuildError`]. Nothing was changed then, and the caller can try another peer.
     pub async fn rebuild_state_from(&self, peer: NodeId) -> Result<u64, RebuildError> {
-        let member = self.member(peer).ok_or_else(|| {
-            RebuildError::Peer(format!("node {peer} is not a member of this cluster"))
-        })?;
+        let member = self
+            .member(peer)
+            .ok_or_else(|| RebuildError::Peer(format!("node {peer} is not a member of this cluster")))?;
         let peer_error =
             |error: &dyn std::fmt::Display| RebuildError::Peer(format!("node {peer} sent no state: {error}"));
         let mut client = self.shared.forwarder.network().client(peer.0, &member.raft_address);

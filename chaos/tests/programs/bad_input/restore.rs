@@ -88,7 +88,7 @@ fn a_directory_that_holds_something_is_never_restored_into() {
         5,
         &[
             &format!("already holds node 1 of cluster {theirs}"),
-            "the backup is of cluster",
+            "the backup belongs to cluster",
             "empty directory",
         ],
     );

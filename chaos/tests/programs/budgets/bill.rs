@@ -74,7 +74,7 @@ fn what_cannot_be_a_budget_or_a_price_list_is_refused_with_its_cause() {
         run(&farm, "prices set prices")
     };
     let shipped = run(&farm, "prices").ok().stdout;
-    set(b"date: 2027-02-30\nmodels: {}").refused(2, &["no date"]);
+    set(b"date: 2027-02-30\nmodels: {}").refused(2, &["not a date"]);
     set(b"date: 2027-02-03\nmodels: {m: {input: -1, output: 1}}").refused(2, &["between 0"]);
     set(b"date: 2027-02-03\nmodels: {m: {imput: 1, output: 1}}").refused(2, &["imput"]);
     set(b"# caf\xe9\n").refused(2, &["utf-8"]);

@@ -32,7 +32,7 @@ fn every_tool_and_method_takes_a_developer_of_the_project() {
         ];
         assert_eq!(mcp.ok("tools/list", json!({}))["tools"].as_array().unwrap().len(), calls.len());
         for (tool, arguments) in calls {
-            if may { drop(mcp.tool(tool, arguments)) } else { mcp.refused(tool, arguments, "takes the role") }
+            if may { drop(mcp.tool(tool, arguments)) } else { mcp.refused(tool, arguments, "needs the role") }
         }
         let mut acp = Peer::of(&mut farm.cli_command_as(&context, &["acp", "web"]));
         let place = json!({"cwd": farm.work(), "mcpServers": [], "sessionId": "there"});
@@ -55,7 +55,7 @@ fn every_tool_and_method_takes_a_developer_of_the_project() {
             // The role counts at each call, not at the start.
             farm.cli(&words("users set owner --as viewer --project web")).ok();
             assert_eq!(acp.call("session/prompt", prompt)["error"]["data"]["exit_code"], 4);
-            mcp.refused("read_session", json!({"session": "there"}), "takes the role");
+            mcp.refused("read_session", json!({"session": "there"}), "needs the role");
         } else {
             acp.close();
         }

@@ -90,9 +90,9 @@ fn a_runner_steers_only_its_own_sessions_in_its_project_with_its_persons_present
     mcp.refused("start_session", json!({"prompt": "x"}), "is spent");
 
     farm.cli(&words("users set bob --as viewer")).ok();
-    mcp.refused("list_sessions", json!({}), "takes the role developer");
+    mcp.refused("list_sessions", json!({}), "needs the role developer");
     farm.cli(&words("users set bob --as developer --project other")).ok();
-    mcp.refused("list_sessions", json!({}), "takes the role developer in project web");
+    mcp.refused("list_sessions", json!({}), "needs the role developer in project web");
     farm.cli(&words("users set bob --as developer --project web")).ok();
     mcp.tool("list_sessions", json!({}));
 

@@ -189,7 +189,7 @@ fn a_redirect_is_not_followed_and_bad_settings_are_refused() {
         (format!("webhook --url {url} --buttons-for 8d"), "7 days"),
         (format!("telegram --url {url} --chat 42"), "no token"),
         (format!("ntfy --url {url}/"), "topic"),
-        ("email --url smtp://127.0.0.1:1 --to nobody".to_owned(), "no e-mail address"),
+        ("email --url smtp://127.0.0.1:1 --to nobody".to_owned(), "not an e-mail address"),
     ] {
         farm.cli_with_input(&words(&format!("notify add {line}")), "key/..").refused(2, &[word]);
     }

@@ -169,7 +169,6 @@ fn input_text(runner: &v1::Runner, spec: &v1::RunnerSpec) -> String {
     } else if spec.tty || super::is_ended(runner) {
         String::new()
     } else {
-        "the command may wait for input; send it with attach <FILE, or launch with --stdin none"
-            .into()
+        "the command may wait for input; send it with attach <FILE, or launch with --stdin none".into()
     }
 }

@@ -24,7 +24,7 @@ const WITHOUT_TLS: &str = "tls=none";
 pub(in crate::notify) fn check(url: &Url, request: &AddChannelRequest, from: &str) -> Result<(), Rejected> {
     for (field, address) in [("to", request.to.as_str()), ("from", from)] {
         if address.parse::<Address>().is_err() {
-            let message = format!("{field} is no e-mail address");
+            let message = format!("{field} is not an e-mail address");
             return Err(Rejected::bad_argument(field, message, "give one, like you@example.org"));
         }
     }

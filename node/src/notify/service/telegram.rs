@@ -32,7 +32,7 @@ pub(in crate::notify) fn check(token: &str, chat: &str) -> Result<(), Rejected> 
         |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
     if !token.split_once(':').is_some_and(|(bot, secret)| bot.parse::<u64>().is_ok() && is_secret(secret)) {
         let next = "Telegram's BotFather gives one, like 123456:ABC-def";
-        return Err(Rejected::bad_argument("token", "that is no token of a bot", next));
+        return Err(Rejected::bad_argument("token", "that is not a bot token", next));
     }
     chat.parse::<i64>().map(drop).map_err(|_| {
         let next = "write to the bot, and look for the chat's id in its getUpdates";

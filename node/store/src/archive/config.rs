@@ -83,7 +83,7 @@ impl ArchiveConfig {
             if name.trim_end_matches("_url").ends_with("endpoint") && !name.contains("use_") {
                 if !value.starts_with("http://") && !value.starts_with("https://") || value.contains(' ') {
                     return Err(Error::Invalid(format!(
-                        "the archive's {name} is no address; write https://HOST"
+                        "the archive's {name} is not a URL; write https://HOST"
                     )));
                 }
                 // An explicit `http://` means that the user allows plain HTTP.
