@@ -46,7 +46,11 @@ pub(super) fn encode(
     request_id: &str,
 ) -> Result<Vec<u8>, Problem> {
     let mut message = DynamicMessage::deserialize(descriptor.clone(), value).map_err(|error| {
-        Problem::bad_argument("body", format!("this is no {}: {error}", descriptor.name()), OPENAPI_HINT)
+        Problem::bad_argument(
+            "body",
+            format!("this is not a valid {}: {error}", descriptor.name()),
+            OPENAPI_HINT,
+        )
     })?;
     fill_request_id(&mut message, request_id);
     let encoded = message.encode_to_vec();

@@ -187,7 +187,7 @@ fn a_redirect_is_not_followed_and_bad_settings_are_refused() {
         (format!("webhook --url {url}{}", "x".repeat(2000)), "1024 bytes"),
         (format!("webhook --url {url} --ask-key"), "whsec_"),
         (format!("webhook --url {url} --buttons-for 8d"), "7 days"),
-        (format!("telegram --url {url} --chat 42"), "no token"),
+        (format!("telegram --url {url} --chat 42"), "not a bot token"),
         (format!("ntfy --url {url}/"), "topic"),
         ("email --url smtp://127.0.0.1:1 --to nobody".to_owned(), "not an e-mail address"),
     ] {
