@@ -48,7 +48,7 @@ pub(super) fn encode(
     let mut message = DynamicMessage::deserialize(descriptor.clone(), value).map_err(|error| {
         Problem::bad_argument(
             "body",
-            format!("this is not a valid {}: {error}", descriptor.name()),
+            format!("the body is not a {}: {error}", descriptor.name()),
             OPENAPI_HINT,
         )
     })?;

@@ -29,7 +29,7 @@ fn asking(client: Rest) -> Ask {
             let reason = said["error"]["reason"].as_str().unwrap_or_default();
             assert_eq!(reason == "unknown_path", service == "PeerService", "{path}: {said}");
             assert!(
-                status != 401 && !said["error"]["message"].to_string().contains("this is not a valid "),
+                status != 401 && !said["error"]["message"].to_string().contains("the body is not a "),
                 "{path}: {said}"
             );
             match reason {
