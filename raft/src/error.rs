@@ -141,7 +141,7 @@ pub enum BackupError {
     /// The backup belongs to another cluster.
     #[error("{} is a backup of cluster {found}, not of {expected}", path.display())]
     OtherCluster { path: PathBuf, expected: String, found: String },
-    /// The caller of the restore refused the backup after inspecting its content.
+    /// The check that the caller passed to the restore refused the backup's content.
     #[error("{0}")]
     Refused(String),
     /// The data directory was refused, or the restored node did not start.

@@ -1,5 +1,5 @@
 //! The entry points of `stratavore-agent` that run in a process of their own: as the command of a session's runner, and as the
-//! start of a command that a user runs with `stratavore exec`.
+//! wrapper around a command that a user runs with `stratavore exec`.
 //!
 //! A session's runner starts before the session's files are on the host. The host's agent fetches them, and writes a *plan* file that
 //! says how to start the *agent program*, such as Claude Code. The runner polls that file, and starts the program when the plan is
@@ -84,7 +84,8 @@ fn wait_until_ready(path: &Path) -> Result<RunPlan, String> {
     let mut printed_bytes = 0;
     loop {
         let plan = session_dir::read(path).ok_or_else(|| format!("{} cannot be read", path.display()))?;
-        // For a task or chat, turn the terminal's line editing off now: a message may arrive before the program starts.
+        // A session that is driven by lines of text may get the user's first line before the program starts. Turn the terminal's line
+        // editing off now, because it would cut that line at 4,095 bytes.
         stratavore_adapter::accept_long_lines(&plan.start);
         let messages = fs::read_to_string(path.with_extension("said")).unwrap_or_default();
         print_to_stderr(messages.get(printed_bytes..).unwrap_or_default());
@@ -120,8 +121,8 @@ fn run(RunPlan { mut start, setup, .. }: RunPlan) -> Result<ExitCode, String> {
     stratavore_adapter::run(&start).map_err(|error| error.to_string())
 }
 
-/// A path by which the agent program can run this binary as a hook. A runner under another Unix account may be unable to reach the
-/// binary's directory, and then uses an inherited file descriptor.
+/// A path by which the agent program can run this binary to report its questions. A runner under another Unix account may be unable
+/// to reach the binary's directory, and then uses an inherited file descriptor.
 fn hook_program() -> Option<PathBuf> {
     let file = fs::read_link(OWN_PROGRAM).ok()?;
     let file = PathBuf::from(file.to_string_lossy().trim_end_matches(" (deleted)"));

@@ -3,8 +3,8 @@
 //!
 //! The cluster remembers each recent request id with its reply in a dedup row, so that a retried request takes effect only once. Request
 //! ids from before the dedup floor are refused, because their rows may be gone. The event log is counted and trimmed in segments, which are
-//! runs of consecutive events. Age is measured by the clock `age`, which follows cluster time at a limited speed, so that a wrong clock
-//! cannot make everything old at once.
+//! runs of consecutive events. `age` is the point in time that counts as "now" here. It follows cluster time at a limited speed, so that a
+//! wrong clock cannot make everything old at once.
 
 use std::collections::BTreeSet;
 
@@ -51,7 +51,7 @@ pub const ENDED_KEPT: usize = 10_000;
 /// Used, revoked and expired tokens stay listed this long.
 const TOKEN_KEPT_MS: u64 = DAY_MS;
 
-/// Removed hosts stay listed this long; their keys are kept permanently.
+/// Removed hosts stay listed this long; their public keys are kept permanently, so that they stay refused.
 const HOST_MS: u64 = 7 * DAY_MS;
 
 /// How many times faster than real time the clock `age` may advance (rule P4).
@@ -143,7 +143,8 @@ fn trim_runners(tx: &mut Tx<'_>, age: Millis) {
 /// Whether a runner that ended at this time has been exported to Postgres, or there is no Postgres. The export reads the runner's row, so
 /// the row must stay until then (rule P26).
 fn is_exported(state: &State, ended: Millis) -> bool {
-    // `history.at` is the time up to which the export is complete. With a `relay`, the history is kept by the nodes and not in Postgres.
+    // `history.at` is the time up to which the export is complete. `relay` is set when events go straight to RabbitMQ: there is no
+    // Postgres then, and so no export to wait for.
     let exported = state.history().filter(|history| history.relay.is_none());
     exported.is_none_or(|history| ended < history.at)
 }
@@ -208,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn p26_where_history_is_projected_an_ended_runner_stays_until_its_end_is() {
+    fn p26_an_ended_runner_stays_until_postgres_has_recorded_its_end() {
         let mut lab = Lab::new();
         lab.create_project("web", 5).unwrap();
         let runners = lab.launch("web", 1);
@@ -242,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn p25_the_window_forgets_after_a_day_and_says_so() {
+    fn p25_a_request_id_is_forgotten_after_a_day_and_then_refused() {
         let mut lab = Lab::new();
         lab.create_project("web", 5).unwrap();
         let id = lab.v7(0);
@@ -323,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn p26_events_are_cut_in_whole_segments_from_the_oldest() {
+    fn p26_events_are_deleted_in_whole_segments_from_the_oldest() {
         let mut lab = Lab::new();
         lab.create_project("web", 5).unwrap();
         for _ in 0..2000 {
@@ -349,6 +350,6 @@ mod tests {
         lab.pass(HOST_MS + HOUR);
         trim(&mut lab, HOST_MS + HOUR);
         assert_eq!((lab.state.tokens().len(), lab.state.hosts().len()), (0, 0));
-        assert_eq!(lab.state.keys().filter(|key| key.removed).count(), 1, "the key stays cut");
+        assert_eq!(lab.state.keys().filter(|key| key.removed).count(), 1, "the key stays revoked");
     }
 }

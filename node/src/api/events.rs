@@ -62,7 +62,7 @@ pub(super) fn check_types(patterns: &[String], can_fit: fn(&String) -> bool) -> 
     Err(Rejected::bad_argument(
         "types",
         format!("there is no event type \"{unknown:.80}\""),
-        format!("use alerts, {}", known.join(", ")),
+        format!("the types are: alerts, {}", known.join(", ")),
     ))
 }
 
@@ -143,7 +143,7 @@ impl Subscription {
     async fn report_gap(&mut self, oldest: EventId) {
         let gap = EventGap { from: self.cursor.map(id::event_id), to: Some(id::event_id(oldest)) };
         self.out.send(Ok(SubscribeEventsResponse { events: Vec::new(), gap: Some(gap) })).await.ok();
-        // If no event remains, `oldest` is the id of the newest deleted one.
+        // `oldest` is normally the oldest stored event. If none is left, it is the last deleted one, and reading continues after it.
         self.cursor = match self.raft.oldest_event() {
             Ok(Some(kept)) => before(kept),
             Ok(None) | Err(_) => Some(oldest),
