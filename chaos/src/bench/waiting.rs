@@ -53,7 +53,7 @@ pub fn million() -> Vec<Figure> {
     assert_eq!(queued, Ok(f64::from(WAITING / 10)));
     figures.push(Figure::new("waiting_node_peak_rss_after_start", peak_mib(&farm), "MiB", "< 2 GiB"));
     let killed =
-        seconds(|| drop(farm.cli(&["kill", "all", "--yes"]).ok().says(&["1000000 waiting runners"])));
+        seconds(|| drop(farm.cli(&["kill", "all", "--yes"]).ok().says(&["1000000 pending runners"])));
     figures.push(Figure::new("waiting_killed", killed, "s", ""));
     figures.push(Figure::new("waiting_node_peak_rss_after_kill", peak_mib(&farm), "MiB", "< 2 GiB"));
     figures

@@ -70,7 +70,7 @@ fn a_file_is_read_whole_before_anything_starts_and_can_be_repeated() {
         launch(entry).refused(2, &["entry 3", cause]);
     }
     assert!(farm.runners().is_empty());
-    launch("- host: nowhere").refused(3, &["entry 3 has failed"]);
+    launch("- host: nowhere").refused(3, &["entry 3 failed"]);
     launch("- host: host-0").ok();
     assert_eq!(farm.runners().len(), 3);
     assert_eq!(

@@ -306,7 +306,7 @@ fn title(
         EventKind::RunnerStopped => "has ended",
         EventKind::RunnerFailed => "has failed",
         EventKind::RunnerLost => "is lost: its host does not answer",
-        EventKind::RunnerRestarted => "is moving or restarting",
+        EventKind::RunnerRestarted => "moves or restarts",
         kind => return subject.map_or_else(|| kind.to_string(), |subject| format!("{kind}: {subject}")),
     };
     format!("{} {predicate}", subject.as_deref().unwrap_or("A session"))

@@ -210,7 +210,7 @@ fn sessions_nest_eight_deep_and_the_first_steers_the_last() {
         let file = farm.path(&format!("home/access-{}", text(&started["session"], "id")));
         callers.push(Peer::mcp(&mut inside(&farm, std::fs::read_to_string(file).unwrap().trim(), &["mcp"])));
     }
-    callers[9].refused("start_session", start("deeper"), "nested 8 deep");
+    callers[9].refused("start_session", start("deeper"), "nested at most 8 deep");
     callers[9].refused(
         "ask_session",
         json!({"session": "depth-0", "message": "x"}),

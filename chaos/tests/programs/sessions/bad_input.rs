@@ -53,7 +53,7 @@ fn a_long_message_reaches_a_chat_whole_and_one_above_the_limit_is_refused() {
     farm.turn(&name, &format!("\x10\"quoted\\n{long}\""));
     farm.request_with(&format!("quoted\\n{long}"));
 
-    farm.cli(&["send", &name, &"x".repeat(65_536), "--key", "enter"]).refused(2, &["at most 65536"]);
+    farm.cli(&["send", &name, &"x".repeat(65_536), "--key", "enter"]).refused(2, &["the limit is 65536"]);
     assert_eq!(farm.turn(&name, "short")["last_sentence"], "Heard: short");
     farm.cli(&["send", &name, "--key", "ctrl-d"]).ok();
     farm.await_session(&name, "ended by Ctrl-D", |session| session["closed"] == true);
