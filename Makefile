@@ -137,7 +137,7 @@ sim: packages cargo ## play 500 seeds of the simulation, two days of steady load
 	@"$(CARGO_TARGET_DIR)/release/stratavore-sim" spending --seeds 1..501
 
 mutants: packages cargo ## make mistakes on purpose, and see which seed notices each
-	@cargo build --release -p stratavore-sim --features mutants
+	@$(RELEASE_BUILD) --bin stratavore-sim --features stratavore-sim/mutants
 	@"$(CARGO_TARGET_DIR)/release/stratavore-sim" mutants
 
 sim-long: packages cargo ## play seeds up to 20,000; go on with make sim-long SIM_FROM=N
